@@ -131,6 +131,8 @@ pub const FORWARD_DEADLINE: Duration = Duration::from_secs(3);
 pub const CLOCK_SKEW_WARNING: Duration = Duration::from_secs(10);
 /// How far a leader may advance its shard's replicated clock beyond the median of the nodes' clocks.
 pub const SHARD_TIME_AHEAD_MAX: Duration = Duration::from_secs(60);
+/// How far a stored time may be ahead of the nodes' clocks before it is taken for that of a wrong clock, and not waited for.
+pub const STORED_TIME_AHEAD_MAX: Duration = Duration::from_secs(3600);
 /// The maximum number of idempotency keys per shard. The oldest is evicted first.
 pub const KEYS_PER_SHARD_MAX: usize = MIB;
 /// How long an idempotency key is remembered, measured by the shard's replicated clock.

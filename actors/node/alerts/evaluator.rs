@@ -261,7 +261,9 @@ async fn store_checkpoints(term: Arc<Term>) {
         let Some(through) = next.map(|next| (next - 1).min(term.alerts.now())) else { continue };
         let (version, command) = match term.catalogue().get::<Checkpoint>(Checkpoint::NAME) {
             Ok(None) => (RaftIndex(0), ClusterCommand::create_object(Checkpoint::NAME, &Checkpoint { through })),
-            Ok(Some(stored)) if stored.value.through < through => {
+            Ok(Some(stored))
+                if stored.value.through < through || term.alerts.is_from_wrong_clock(stored.value.through) =>
+            {
                 (stored.version, stored.replace(&Checkpoint { through }))
             }
             Ok(Some(_)) | Err(_) => continue,

@@ -55,6 +55,9 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>) {
     loop {
         let (now, mut is_behind) = (term.alerts.now(), false);
         for (rule, timeouts) in rules.iter().zip(&mut timeouts) {
+            if term.alerts.is_from_wrong_clock(progress(&term, rule).0) {
+                set_progress(&term, rule, now);
+            }
             if progress(&term, rule).1 > now {
                 continue;
             }
@@ -93,7 +96,8 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>) {
 /// Runs a rule's evaluations through `now`, and stores their outcome. Returns the failure of the last one that it tried.
 async fn catch_up(term: &Term, rule: &Arc<Rule>, now: i64) -> Result<(), RuleFailure> {
     let (state, id) = (term.state(&rule.identity)?, &rule.identity.id);
-    let mut through = progress(term, rule).0.max(state.evaluated_at);
+    let stored = Some(state.evaluated_at).filter(|at| !term.alerts.is_from_wrong_clock(*at));
+    let mut through = progress(term, rule).0.max(stored.unwrap_or(0));
     let mut evaluated = Evaluated { alerts: state.alerts.clone(), ..Evaluated::default() };
     term.alerts.statuses.with(id, |status| evaluated.alerts.iter_mut().for_each(|alert| status.refresh(alert)));
     let mut outcome = Ok(());

@@ -115,6 +115,11 @@ impl AlertsHandle {
         self.context.state.time().estimate(self.context.env.clock.now())
     }
 
+    /// See [`ClusterTime::is_from_wrong_clock`](crate::context::state::ClusterTime::is_from_wrong_clock).
+    fn is_from_wrong_clock(&self, stored: i64) -> bool {
+        self.context.state.time().is_from_wrong_clock(stored, self.context.env.clock.now())
+    }
+
     fn external(&self) -> External {
         let settings = &self.context.config().cluster.alerts;
         let own = || {

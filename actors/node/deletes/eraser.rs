@@ -218,7 +218,10 @@ impl ReplicaEraser {
     async fn erase_expired(&mut self, worker: &Worker, shard: ShardId, rules: &[FreeingRule]) -> Result<(), JobError> {
         let Some(shortest) = rules.iter().map(|freeing| freeing.rule.age).min() else { return Ok(()) };
         let interval = (shortest / limits::RETAINED_SEGMENTS_MIN).min(limits::RETENTION_FREE_INTERVAL);
-        if self.rules_checked.is_none_or(|checked| checked.elapsed() >= interval) {
+        let context = worker.context();
+        if self.rules_checked.is_none_or(|checked| checked.elapsed() >= interval)
+            && !context.state.time().is_unchecked(context.env.clock.now())
+        {
             let now = worker.storage.now();
             let wanted = |entry: &ListEntry| -> Wanted {
                 let expired = rules

@@ -292,7 +292,7 @@ impl NodeState {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use millpond_core::cluster::ClusterCommand;
     use millpond_core::consensus::RaftRole;
     use millpond_core::id::ShardId;

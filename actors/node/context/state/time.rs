@@ -72,9 +72,8 @@ impl ClusterTime {
         });
     }
 
-    /// Records the shard time of a local replica, in milliseconds.
-    pub fn record_committed(&self, shard_time: u64) {
-        let value = i64::try_from(shard_time).unwrap_or(i64::MAX).saturating_mul(1_000_000);
+    /// Records the shard time of a local replica, in nanoseconds.
+    pub fn record_committed(&self, value: i64) {
         if self.committed.borrow().is_none_or(|known| known.now() < value) {
             self.committed.send_replace(Some(PeerClockReading {
                 value,
@@ -100,10 +99,20 @@ impl ClusterTime {
     /// Returns the time by which a shard's leader acts, so that a single clock that is ahead expires no keys or records. With one replica,
     /// a node can lead before it has heard another clock. It then continues from the committed time.
     pub fn leader_time(&self, now: i64) -> i64 {
-        if self.readings.borrow().is_empty() && !self.bounds(now).is_majority {
+        if self.is_unchecked(now) {
             return now.min(self.committed.borrow().map_or(0, |committed| committed.now()));
         }
         self.clamped_now(now)
+    }
+
+    /// Returns true if this node has peers, and has heard none of their clocks since it started. Nothing may expire by its own.
+    pub fn is_unchecked(&self, now: i64) -> bool {
+        self.readings.borrow().is_empty() && !self.bounds(now).is_majority
+    }
+
+    /// Returns true if a stored time must come from clocks that were far ahead, and have been corrected since.
+    pub fn is_from_wrong_clock(&self, stored: i64, now: i64) -> bool {
+        stored.saturating_sub(limits::STORED_TIME_AHEAD_MAX.as_nanos() as i64) > self.bounds(now).ceiling()
     }
 
     /// Returns the earliest and latest possible current time.
@@ -210,11 +219,23 @@ mod tests {
     async fn a_node_that_starts_before_its_peers_does_not_lead_by_its_own_clock() {
         assert_eq!(node_state().time().leader_time(60 * DAY), 60 * DAY, "a single node follows its own clock");
         let node_state = one_of_three();
-        node_state.time().record_committed(86_400_000);
+        node_state.time().record_committed(DAY);
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!(node_state.time().leader_time(60 * DAY), DAY + MINUTE);
+        assert!(node_state.time().is_unchecked(60 * DAY));
         node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 2 * DAY, []));
         assert_eq!(node_state.time().leader_time(60 * DAY), 2 * DAY + MINUTE);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_majority_of_clocks_shows_that_a_stored_time_is_wrong() {
+        let node_state = one_of_three();
+        let is_wrong = |stored| node_state.time().is_from_wrong_clock(stored, DAY);
+        assert!(!is_wrong(60 * DAY), "its own clock may be behind");
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 60 * DAY, []));
+        assert!(!is_wrong(60 * DAY));
+        node_state.record_announcement(NodeId(3), &NodeAnnouncement::new(true, DAY, []));
+        assert!(is_wrong(60 * DAY) && !is_wrong(DAY + 30 * MINUTE));
     }
 
     #[tokio::test(start_paused = true)]
@@ -266,7 +287,7 @@ mod tests {
     async fn of_two_clocks_the_one_behind_the_committed_time_is_wrong() {
         let node_state = node_state();
         node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 2 * DAY, []));
-        node_state.time().record_committed(2 * 86_400_000);
+        node_state.time().record_committed(2 * DAY);
         assert_eq!([DAY, 3 * DAY].map(|now| node_state.time().estimate(now)), [2 * DAY; 2]);
         tokio::time::advance(Duration::from_secs(2 * 86_400)).await;
         assert_eq!(node_state.time().estimate(3 * DAY), 4 * DAY, "it stays wrong after it has passed that time");

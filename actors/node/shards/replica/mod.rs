@@ -4,6 +4,7 @@
 //! WAL writer, to peers, and to its sealer and snapshotter. At startup it loads its snapshot, then its Raft log, and joins the group only
 //! when it has both. A restart loses only the unanswered requests, because the next incarnation reads the same snapshot and log.
 
+mod clock;
 mod effects;
 mod health;
 mod membership;
@@ -34,6 +35,7 @@ use ractor::RpcReplyPort;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+use self::clock::ShardClock;
 use crate::context::group_dir::GroupDirQueue;
 use crate::context::messages::append::{AppendOutcome, AppendReply};
 use crate::context::messages::{ReadRefusal, ReplicaMessage};
@@ -139,6 +141,7 @@ pub struct ReplicaState {
     throttle: WriteThrottle,
     /// Since when this replica has led on a stalled disk.
     stalled_since: Option<Instant>,
+    clock: ShardClock,
 }
 
 impl Actor for ReplicaActor {
@@ -175,6 +178,7 @@ impl Actor for ReplicaActor {
             unpersisted: BTreeMap::new(),
             throttle: WriteThrottle::default(),
             stalled_since: None,
+            clock: ShardClock::default(),
         };
         state.refresh_locations();
         state.publish();
@@ -418,7 +422,7 @@ impl ReplicaState {
     fn tick(&mut self) -> Result<(), ActorError> {
         let tick = self.ticks;
         if let Some(time) = self.state_machine.as_deref().and_then(StateMachine::shard_time) {
-            self.arguments.node_state.time().record_committed(time);
+            self.clock.observe(time, self.arguments.node_state.time(), self.arguments.env.clock.now());
         }
         if self.arguments.settings.refresh() {
             self.lifecycle.set_options(self.arguments.lifecycle_options());
@@ -521,7 +525,7 @@ impl ReplicaState {
         if self.has_records(&payload) {
             self.arguments.transfers.record_ingest();
         }
-        let payload = state_machine.stamp(payload, self.arguments.now());
+        let payload = state_machine.stamp(payload, self.clock.stamp(self.arguments.now()));
         let ticket = self.next_ticket();
         self.proposals.insert(ticket, (reply, Instant::now()));
         self.advance(Event::Propose { ticket, payload })

@@ -194,7 +194,7 @@ impl ReplicaState {
     }
 
     fn propose_command(&mut self, ticket: u64, command: Bytes) -> Result<(), ActorError> {
-        let now = self.arguments.now();
+        let now = self.clock.stamp(self.arguments.now());
         let payload = self.loaded_state_machine().stamp(command, now);
         self.advance(RaftEvent::Propose { ticket, payload })
     }
