@@ -46,6 +46,8 @@ pub struct ShardView {
     pub bytes: u64,
     /// The replicas that are responsive.
     pub live: BTreeSet<ReplicaId>,
+    /// The followers that are not caught up.
+    pub lagging: BTreeSet<ReplicaId>,
     /// The replicas that have crashed too often and are no longer restarted.
     pub given_up: BTreeSet<ReplicaId>,
 }
@@ -340,12 +342,15 @@ impl<'a> MovePlanBuilder<'a> {
     /// Picks the surplus replica to remove. Prefers a replica that is not live, then one on a full disk, then one in the zone with the
     /// most replicas, then the one on the node with the most data, and finally one that is not the leader.
     fn surplus_node(&self, placement: &ShardPlacement) -> Option<NodeId> {
-        let leader = self.observed.shards.get(&placement.shard).and_then(|view| view.leader);
+        let view = self.observed.shards.get(&placement.shard);
+        let leader = view.and_then(|view| view.leader);
         let by = |(node, replica): &(&NodeId, &ReplicaId)| {
             let load = self.load.get(*node).copied().unwrap_or_default();
             (
                 !self.is_live(placement.shard, **replica),
                 self.is_full(**node),
+                // It cannot catch up, so no change of voters could commit with its help.
+                self.is_full(**node) && view.is_some_and(|view| view.lagging.contains(*replica)),
                 self.replicas_in_zone(**node, placement, None),
                 load.bytes,
                 load.replicas,

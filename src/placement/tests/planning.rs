@@ -14,6 +14,7 @@ struct PlannerFixture {
     lost: BTreeSet<ReplicaId>,
     moves: BTreeMap<ShardId, ReplicaMove>,
     bytes: BTreeMap<ShardId, u64>,
+    lagging: BTreeSet<ReplicaId>,
     given_up: BTreeSet<ReplicaId>,
     replication_factor: usize,
     next: u64,
@@ -39,6 +40,7 @@ impl PlannerFixture {
             metadata: ShardPlacement { shard: ShardId::METADATA, replicas },
             lost: BTreeSet::new(),
             moves: BTreeMap::new(),
+            lagging: BTreeSet::new(),
             given_up: BTreeSet::new(),
             replication_factor,
             next: 10_000,
@@ -74,6 +76,7 @@ impl PlannerFixture {
                 leader: live.keys().next().map(|node| **node),
                 bytes: self.bytes.get(&placement.shard).copied().unwrap_or_default(),
                 live: live.into_values().copied().collect(),
+                lagging: self.lagging.clone(),
                 given_up: self.given_up.clone(),
             };
             (placement.shard, view)
@@ -228,6 +231,9 @@ fn lowering_the_replication_factor_keeps_no_replica_on_a_full_disk() {
     scene.node(2).bytes = 9 * GIB;
     scene.node(1).has_disk_space = Some(false);
     assert_eq!(scene.shard_moves(), [(0, None, Some(1))]);
+    scene.node(2).has_disk_space = Some(false);
+    scene.lagging.insert(scene.replica(0, 1));
+    assert_eq!(scene.shard_moves(), [(0, None, Some(1))], "the others can still commit");
 }
 
 #[test]

@@ -137,7 +137,8 @@ impl<'a> MovePlanner<'a> {
         };
         let view = |(shard, led): (ShardId, &LeaderReport)| {
             let leader = self.cluster.replica_locations(shard).get(&led.leader).copied();
-            (shard, ShardView { leader, bytes: led.bytes, live: led.live(), given_up: given_up(shard) })
+            let lagging = led.peers.iter().filter(|peer| !peer.caught_up).map(|peer| peer.replica).collect();
+            (shard, ShardView { leader, bytes: led.bytes, live: led.live(), lagging, given_up: given_up(shard) })
         };
         self.leader_reports().into_iter().map(view).collect()
     }
