@@ -132,7 +132,7 @@ const NODE: &[Rule] = &[
     ("ingest::streams", "context http::error ingest ingest::handler listeners::warnings runtime::env"),
     (
         "http::auth",
-        "context context::state http::common http::error http::route_table listeners::metrics query runtime::clock \
+        "context context::state http::common http::error http::route_table listeners::metrics runtime::clock \
          security::issuers security::secrets security::tls",
     ),
     ("stores", "backup context::state deletes maintenance metadata runtime::env stores::ownership tier"),
