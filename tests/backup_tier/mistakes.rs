@@ -332,8 +332,10 @@ async fn a_delete_names_the_former_tier_that_a_move_has_copied() {
     let (old, node) = (files(&source.path("tier"), ".blocks").remove(0), source.world.url(1));
     let [tier, moved, backups] = ["tier", "moved", "backups"].map(|name| url(&source.path(name)));
     run_ok(&["restore", "--from", &backups, "--to", &node], &[]).await;
-    source.wait_for_local_segments(|names| !names.is_empty()).await;
+    let tiered = files(&source.path("tier"), ".blocks").len();
     source.restart(|_, settings| settings.replace("after = \"1d\"", "after = \"1s\"")).await;
+    // A node that has not sealed its records yet has no local segments either.
+    source.wait_for_local_segments(|_| files(&source.path("tier"), ".blocks").len() > tiered).await;
     source.wait_for_local_segments(<[String]>::is_empty).await;
     source.restart(|_, settings| settings.replace(&tier, &moved)).await;
     copy_dir(&source.path("tier"), &source.path("moved"));
