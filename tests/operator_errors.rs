@@ -1,6 +1,5 @@
 //! Operator errors. If continuing would lose or hide records, a node refuses to start and reports the cause.
 
-use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -227,29 +226,10 @@ async fn a_host_that_reuses_a_node_id_does_not_lock_out_the_real_node() {
     assert_eq!(world.member(2, 1).await.unwrap().link, "connected");
 }
 
-/// The source of a preload library that sets a process's wall clock back by eleven minutes.
-const LATE_CLOCK: &str = r"
-#define _GNU_SOURCE
-#include <sys/syscall.h>
-#include <time.h>
-#include <unistd.h>
-int clock_gettime(clockid_t clock, struct timespec *time) {
-    int outcome = syscall(SYS_clock_gettime, clock, time);
-    if (clock == CLOCK_REALTIME) time->tv_sec -= 11 * 60;
-    return outcome;
-}
-";
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_a_wrong_clock_accepts_valid_records_and_is_reported() {
     let mut world = TestCluster::prepare(3, "");
-    let (source, library) = (world.dir.path().join("late.c"), world.dir.path().join("late.so"));
-    fs::write(&source, LATE_CLOCK).unwrap();
-    let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status().unwrap();
-    assert!(compiled.success());
-    let mut preload = OsString::from("LD_PRELOAD=");
-    preload.push(&library);
-    world.cluster.node(3).wrapper = vec!["env".into(), preload];
+    world.shift_clock(3, -11 * 60);
     world.start_all().await;
     let record = format!("{{\"timestamp\":{},\"line\":\"on time\",\"labels\":{{\"app\":\"shop\"}}}}\n", now());
     let answer = world.post(3, "/api/v1/records", "application/x-ndjson", record).await;

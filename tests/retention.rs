@@ -183,3 +183,71 @@ async fn a_disk_over_its_watermark_rejects_writes_and_reports_it() {
     }
     assert!(world.query(1, NEW).await.len() <= 1, "queries must still work");
 }
+
+/// Restarts the only node with its clock `seconds` ahead.
+async fn restart_ahead(world: &mut TestCluster, seconds: i64) {
+    world.stop_node(1).await;
+    world.shift_clock(1, seconds);
+    world.start_node(1).await;
+}
+
+/// Stores a record that the node's clock dates, and returns the segment files once it is sealed.
+async fn seal_record(world: &TestCluster, line: &str) -> Vec<PathBuf> {
+    let (before, record) = (segments(world, 1, 0), format!(r#"{{"line":"{line}","labels":{{"service_name":"old"}}}}"#));
+    assert!(world.post(1, "/api/v1/records", "application/x-ndjson", record).await.status.is_success());
+    wait_until("the record is sealed", WAIT_TIMEOUT, || async {
+        let found = segments(world, 1, 0);
+        if found.iter().all(|file| before.contains(file)) { Err(format!("{found:?}")) } else { Ok(found) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clock_that_jumps_past_the_retention_removes_nothing_until_the_operator_agrees() {
+    const SIXTY_DAYS: i64 = 60 * 24 * 3_600;
+    let retention = format!("[retention]\nage = '30d'\nfree = true\nrules = [{{ selector = '{OLD}', age = '7d' }}]\n");
+    let mut world = TestCluster::prepare_shards(1, 1, SEAL_SOON, &retention);
+    world.start_all().await;
+    let node = world.url(1);
+    let expire = ["store", "expire", "-y", "--node", &node];
+    // This records the time, in case the node has not done so yet.
+    world.run(&expire).await;
+    let sealed = seal_record(&world, "history").await;
+
+    restart_ahead(&mut world, SIXTY_DAYS).await;
+    wait_until("the jump is recorded", WAIT_TIMEOUT, || async {
+        if metric(&world, 1, "millpond_retention_pending").await == 1 { Ok(()) } else { Err("0".to_owned()) }
+    })
+    .await;
+    let doctor = world.command(&["doctor", "--node", &node]).await;
+    assert!(String::from_utf8_lossy(&doctor.stdout).contains("the cluster's time jumped"), "{doctor:?}");
+    // Retention has several turns meanwhile.
+    for line in ["a", "b", "c"] {
+        seal_record(&world, line).await;
+    }
+    restart_ahead(&mut world, 0).await;
+    assert_eq!(world.query(1, OLD).await, ["history"]);
+
+    restart_ahead(&mut world, SIXTY_DAYS).await;
+    world.run(&expire).await;
+    wait_for_deletion(&world, 1, &sealed, 0).await;
+    assert_eq!(world.get(1, "/api/v1/shards/0/records?from=1").await.status, 200, "the later records remain");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_expire_behind_one_that_a_wrong_clock_has_dated() {
+    let mut world = TestCluster::prepare_shards(1, 1, SEAL_SOON, "[retention]\nage = '5s'\n");
+    world.shift_clock(1, 2 * 3_600);
+    world.start_all().await;
+    let future =
+        serde_json::json!({ "timestamp": now() + 7_500_000_000_000, "line": "future", "labels": { "a": "b" } });
+    assert!(world.post(1, "/api/v1/records", "application/x-ndjson", future.to_string()).await.status.is_success());
+    seal_record(&world, "also in the future").await;
+    restart_ahead(&mut world, 0).await;
+    seal_record(&world, "expires").await;
+    wait_until("the expired record is erased", WAIT_TIMEOUT, || async {
+        let stored = world.leader_lines(1, 0).await;
+        if stored == ["future", "also in the future"] { Ok(()) } else { Err(format!("{stored:?}")) }
+    })
+    .await;
+}

@@ -10,12 +10,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::entry::SegmentMeta;
 use crate::id::Offset;
+use crate::limits;
 use crate::matcher::Matcher;
 
 /// How long records are kept. The default is forever.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RetentionPolicy {
-    /// A segment is dropped once its newest record is older than this.
+    /// Older records are hidden, and a segment is dropped once it has no others.
     pub age: Option<Duration>,
     /// The oldest segments are dropped once one replica of a shard exceeds this many bytes.
     pub shard_bytes: Option<u64>,
@@ -54,6 +55,46 @@ pub struct AcceptedRetention {
     pub in_force: RetentionLimits,
     /// The stricter limits that wait, and when they were first seen, in nanoseconds since the Unix epoch.
     pub pending: Option<(RetentionLimits, i64)>,
+    #[serde(default)]
+    pub clock: Option<WatchedClock>,
+}
+
+/// The cluster's time as it was last seen. A jump forward is either an outage or wrong clocks, so it waits like a stricter limit.
+///
+/// Times are in nanoseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchedClock {
+    seen: i64,
+    /// The sum of the jumps that still wait, or zero.
+    pub skipped: i64,
+    /// When the wait began. Later jumps move it along, so that only time that the cluster has watched counts.
+    pub since: i64,
+}
+
+impl WatchedClock {
+    const INTERVAL: i64 = limits::CLOCK_RECORD_INTERVAL.as_nanos() as i64;
+    const STEP_MAX: i64 = limits::CLOCK_STEP_MAX.as_nanos() as i64;
+
+    fn steady(seen: i64) -> Self {
+        Self { seen, skipped: 0, since: 0 }
+    }
+
+    /// Returns how far the clock has jumped in either direction since it was last seen, or zero.
+    fn jump(self, now: i64) -> i64 {
+        Some(now.saturating_sub(self.seen)).filter(|step| step.saturating_abs() > Self::STEP_MAX).unwrap_or(0)
+    }
+
+    fn advance(self, now: i64, delay: Duration) -> Self {
+        let jump = self.jump(now);
+        let skipped = self.skipped.saturating_add(jump);
+        // Only a greater jump restarts the wait, or it would never end on a machine that is off every night.
+        let since = if jump > self.skipped { now } else { self.since.saturating_add(jump).min(now) };
+        let seen = if now.saturating_sub(self.seen).saturating_abs() < Self::INTERVAL { self.seen } else { now };
+        if skipped <= Self::STEP_MAX || since <= before(now, delay) {
+            return Self::steady(seen);
+        }
+        Self { seen, skipped, since }
+    }
 }
 
 impl AcceptedRetention {
@@ -61,7 +102,17 @@ impl AcceptedRetention {
     pub const NAME: &str = "limits";
 
     pub fn at_once(in_force: RetentionLimits) -> Self {
-        Self { in_force, pending: None }
+        Self { in_force, pending: None, clock: None }
+    }
+
+    /// Returns the time by which data may be removed for good: `now` without the jumps that still wait.
+    pub fn removal_time(&self, now: i64) -> i64 {
+        self.clock.map_or(now, |clock| now.saturating_sub(clock.skipped.saturating_add(clock.jump(now)).max(0)))
+    }
+
+    /// Returns the clock if a jump of it still waits.
+    pub fn pending_jump(&self) -> Option<WatchedClock> {
+        self.clock.filter(|clock| clock.skipped > 0)
     }
 
     /// Returns since when exactly these limits have been waiting.
@@ -72,11 +123,13 @@ impl AcceptedRetention {
     /// Returns the record for settings that say `wanted`. A limit is loosened at once, and tightened once it has been wanted for `delay`.
     #[must_use]
     pub fn advance(self, wanted: RetentionLimits, now: i64, delay: Duration) -> Self {
-        let (in_force, since) = (self.in_force.loosest(wanted), self.pending_since(wanted).unwrap_or(now));
-        if in_force == wanted || since <= before(now, delay) || crate::mutant!(RetentionAtOnce) {
-            return Self::at_once(wanted);
+        let clock = Some(self.clock.map_or(WatchedClock::steady(now), |clock| clock.advance(now, delay)));
+        let (in_force, since) = (self.in_force.loosest(wanted), self.pending_since(wanted).unwrap_or(now).min(now));
+        let waiting = Self { in_force, pending: Some((wanted, since)), clock };
+        if in_force == wanted || since <= before(waiting.removal_time(now), delay) || crate::mutant!(RetentionAtOnce) {
+            return Self { clock, ..Self::at_once(wanted) };
         }
-        Self { in_force, pending: Some((wanted, since)) }
+        waiting
     }
 }
 
@@ -164,14 +217,15 @@ impl RetentionPolicy {
         self.age.map(|age| before(now, age))
     }
 
-    /// Returns filters for the records that the retention rules hide from queries at `now`, given in nanoseconds since the Unix epoch.
+    /// Returns filters for the records that have expired at `now`, given in nanoseconds since the Unix epoch.
     pub fn hidden(&self, now: i64) -> Vec<HiddenRecordsFilter> {
         let hidden = |RetentionRule { tenant, matchers, age }: &RetentionRule| HiddenRecordsFilter {
             tenant: tenant.clone(),
             matchers: matchers.clone(),
             before: before(now, *age),
         };
-        self.rules.iter().map(hidden).collect()
+        let expired = self.oldest(now).map(|before| HiddenRecordsFilter { tenant: None, matchers: Vec::new(), before });
+        self.rules.iter().map(hidden).chain(expired).collect()
     }
 }
 
@@ -289,7 +343,7 @@ mod tests {
         let rule = RetentionRule { tenant: None, matchers: Vec::new(), age: Duration::from_secs(5) };
         let policy = RetentionPolicy { rules: vec![rule], ..policy(Some(60), None) };
         assert_eq!(policy.hidden(7 * SECOND)[0].before, 2 * SECOND);
-        assert_eq!(policy.oldest(7 * SECOND), Some(-53 * SECOND));
+        assert_eq!(policy.hidden(7 * SECOND)[1].before, -53 * SECOND);
         assert_eq!(policy.hidden(i64::MIN)[0].before, i64::MIN);
     }
 
@@ -322,10 +376,58 @@ mod tests {
         let limits = |age, bytes| RetentionLimits { age: Some(Duration::from_secs(age)), bytes };
         let (old, typo, delay) = (limits(600, Some(9)), limits(6, None), Duration::from_nanos(100));
         let waiting = AcceptedRetention::at_once(old).advance(typo, 0, delay).advance(typo, 99, delay);
-        assert_eq!(waiting, AcceptedRetention { in_force: limits(600, None), pending: Some((typo, 0)) });
-        assert_eq!(waiting.advance(typo, 100, delay), AcceptedRetention::at_once(typo));
+        assert_eq!((waiting.in_force, waiting.pending), (limits(600, None), Some((typo, 0))));
+        let accepted = waiting.advance(typo, 100, delay);
+        assert_eq!((accepted.in_force, accepted.pending), (typo, None));
         for between in [limits(600, None), limits(5, None)] {
             assert_eq!(waiting.advance(between, 100, delay).advance(typo, 101, delay).pending, Some((typo, 101)));
         }
+    }
+
+    const HOUR: i64 = 3_600 * SECOND;
+    const DAY: i64 = 24 * HOUR;
+
+    /// Runs a cluster without limits, whose clock shows each of these spans in turn.
+    fn watch(spans: impl IntoIterator<Item = (i64, i64)>) -> AcceptedRetention {
+        let (limits, delay) = (RetentionLimits::default(), limits::RETENTION_FREE_AFTER);
+        let times = spans.into_iter().flat_map(|(from, to)| (from..=to).step_by(60 * SECOND as usize));
+        times.fold(AcceptedRetention::at_once(limits), |accepted, now| accepted.advance(limits, now, delay))
+    }
+
+    #[test]
+    fn a_jump_of_the_clock_expires_nothing_until_it_has_been_watched_for_a_day() {
+        let (steady, jumped) = ((0, 3 * DAY), 63 * DAY);
+        assert_eq!(watch([steady]).removal_time(3 * DAY + 1), 3 * DAY + 1);
+        assert_eq!(watch([steady]).removal_time(jumped), 3 * DAY, "before the jump is recorded");
+        let waiting = watch([steady, (jumped, jumped + 23 * HOUR)]);
+        assert_eq!(waiting.removal_time(jumped + 23 * HOUR), 3 * DAY + 23 * HOUR);
+        assert_eq!(watch([steady, (jumped, jumped + DAY)]).removal_time(jumped + DAY), jumped + DAY);
+        let twice = watch([steady, (jumped, jumped + HOUR), (70 * DAY, 70 * DAY)]);
+        assert_eq!(twice.removal_time(70 * DAY), 3 * DAY + HOUR, "another jump does not end the wait");
+        assert_eq!(waiting.advance(waiting.in_force, 70 * DAY, Duration::ZERO).removal_time(70 * DAY), 70 * DAY);
+    }
+
+    #[test]
+    fn a_corrected_clock_ends_the_wait_for_its_jump() {
+        let corrected = watch([(0, DAY), (60 * DAY, 60 * DAY + HOUR), (DAY + HOUR, DAY + HOUR)]);
+        assert_eq!((corrected.pending_jump(), corrected.removal_time(DAY + HOUR)), (None, DAY + HOUR));
+    }
+
+    #[test]
+    fn retention_keeps_up_on_a_machine_that_is_off_every_night() {
+        for days in 1..30 {
+            let evening = days * DAY + 8 * HOUR;
+            let accepted = watch((0..=days).map(|day| (day * DAY, day * DAY + 8 * HOUR)));
+            assert!(accepted.removal_time(evening) >= evening - 3 * DAY, "after {days} days");
+        }
+    }
+
+    #[test]
+    fn a_jump_of_the_clock_neither_shortens_nor_prolongs_the_wait_for_a_stricter_limit() {
+        let (typo, delay) = (RetentionLimits { age: None, bytes: Some(9) }, Duration::from_secs(60));
+        let jumped = watch([(0, 0)]).advance(typo, 0, delay).advance(typo, 60 * DAY, delay);
+        assert_eq!(jumped.in_force, RetentionLimits::default());
+        let corrected = watch([(60 * DAY, 60 * DAY)]).advance(typo, 60 * DAY, delay).advance(typo, 0, delay);
+        assert_eq!(corrected.advance(typo, 60 * SECOND, delay).in_force, typo);
     }
 }

@@ -40,8 +40,8 @@ pub struct SegmentLifecycleOptions {
     /// An idle shard is sealed if its in-memory records have at least this many uncompressed bytes.
     pub idle_bytes_min: u64,
     pub retention: Arc<retention::RetentionPolicy>,
-    /// A stricter policy that is not in force yet. It drops local segments only while full disks stop writes.
-    pub pending_retention: Option<retention::RetentionPolicy>,
+    /// The policy of the node's settings. It drops local segments without any wait, but only while full disks stop writes.
+    pub wanted_retention: retention::RetentionPolicy,
     pub compaction: compaction::CompactionPolicy,
 }
 
@@ -52,6 +52,8 @@ pub trait SegmentLifecycleContext {
     fn uptime(&self) -> Duration;
     /// Returns the wall-clock time, in nanoseconds since the Unix epoch.
     fn wall_clock(&self) -> i64;
+    /// Returns the time by which segments may be dropped. It is behind the wall clock for a while after that has jumped.
+    fn removal_time(&self) -> i64;
     /// Returns the replica's role and its applied and sealed positions, or `None` until the snapshot and the Raft log are loaded.
     fn progress(&self) -> Option<ReplicaProgress>;
     /// Returns the lowest match index of the responsive followers, if there are any.
@@ -351,12 +353,12 @@ impl SegmentLifecycle {
         }
         let Some(progress) = leader_progress(context) else { return };
         let segments = context.segments();
-        if let Some(below) = progress.expired_below(&self.options.retention, &segments, context.wall_clock()) {
+        if let Some(below) = progress.expired_below(&self.options.retention, &segments, context.removal_time()) {
             return out.push(Effect::ProposeDrop { below });
         }
         // One segment at a time, so that no more is lost than the disk needs.
-        if let Some(pending) = self.options.pending_retention.as_ref().filter(|_| !context.accepts_records())
-            && progress.expired_below(pending, &segments, context.wall_clock()).is_some()
+        if !context.accepts_records()
+            && progress.expired_below(&self.options.wanted_retention, &segments, context.wall_clock()).is_some()
             && let Some(oldest) = segments.iter().find(|segment| segment.meta.to >= progress.first_offset)
             && !oldest.is_tiered
         {

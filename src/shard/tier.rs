@@ -9,7 +9,7 @@ use std::time::Duration;
 use millpond_base::compaction::CompactionPolicy;
 use millpond_base::entry::{SegmentMeta, TierEntry, is_recovery_gap};
 use millpond_base::id::{Offset, Term};
-use millpond_base::limits::TIER_SETTLE_MAX;
+use millpond_base::limits::{STORED_TIME_AHEAD_MAX, TIER_SETTLE_MAX};
 
 use super::Shard;
 
@@ -75,9 +75,10 @@ impl TierPolicy {
         u128::try_from(self.now.saturating_sub(span.max_timestamp)).is_ok_and(|found| found > age.as_nanos())
     }
 
-    /// Returns true if a bundle or segment is old enough.
+    /// Returns true if a bundle or segment is old enough. One that a wrong clock has dated must not hold back those behind it.
     pub fn is_due(&self, span: &SegmentMeta) -> bool {
-        self.is_disk_filling || self.is_older_than(span, self.after)
+        let is_misdated = span.max_timestamp.saturating_sub(self.now) > STORED_TIME_AHEAD_MAX.as_nanos() as i64;
+        self.is_disk_filling || is_misdated || self.is_older_than(span, self.after)
     }
 
     /// Returns how many of the shard's oldest local `segments` form the next bundle, or 0 if they should wait. None of them is in a bundle.

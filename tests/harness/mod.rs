@@ -6,6 +6,7 @@
 #![allow(dead_code, reason = "each test binary uses only part of the harness")]
 
 pub mod alerts;
+mod clock;
 pub mod kafka;
 pub mod outage;
 pub mod s3;

@@ -1,10 +1,10 @@
-//! Decides which retention limits may drop segments now, and describes what stricter settings will drop later.
+//! Decides by which limits and which time data may be removed now, and describes what will be removed later.
 
 use millpond_api::config::{ConfigProblem, ProblemEffect, ProblemSubject};
 use millpond_core::config::{ByteSize, ConfigDuration, RetentionSettings};
 use millpond_core::id::{ClusterVersion, ShardId};
 use millpond_core::limits;
-use millpond_core::retention::{AcceptedRetention, HiddenRecordsFilter, RetentionLimits};
+use millpond_core::retention::{AcceptedRetention, RetentionLimits};
 use millpond_core::storage::segment_list::ListEntry;
 use millpond_core::time::to_rfc3339;
 use tokio::sync::oneshot;
@@ -15,8 +15,15 @@ use crate::context::messages::ReplicaMessage;
 use crate::context::state::LocalReplicaPhase;
 
 impl NodeContext {
-    fn accepted_retention(&self) -> Option<AcceptedRetention> {
+    pub fn accepted_retention(&self) -> Option<AcceptedRetention> {
         Some(self.state.cluster().borrow().catalogue().get(AcceptedRetention::NAME).ok()??.value)
+    }
+
+    /// Returns the time by which data may be removed for good, in nanoseconds since the Unix epoch. It follows neither one wrong clock
+    /// nor a recent jump of all of them.
+    pub fn removal_time(&self) -> i64 {
+        let now = self.state.time().leader_time(self.env.clock.now());
+        self.accepted_retention().map_or(now, |accepted| accepted.removal_time(now))
     }
 
     /// Returns the limits that both this node's settings and the cluster allow.
@@ -55,16 +62,29 @@ impl NodeContext {
         RetentionSettings { age, bytes, ..settings }
     }
 
-    /// Hides the records that a shorter age will drop, so that a mistake shows while it can be undone.
-    pub fn hidden_by_pending_retention(&self, now: i64) -> Option<HiddenRecordsFilter> {
-        let settings = &self.config().cluster.retention;
-        let (before, wanted) = (settings.oldest(now)?, settings.limits());
-        let is_pending = self.accepted_retention()?.in_force.loosest(wanted).age != wanted.age;
-        is_pending.then_some(HiddenRecordsFilter { tenant: None, matchers: Vec::new(), before })
+    /// Describes the removals that wait, because they may be the result of a mistake.
+    pub async fn pending_retention_warnings(&self) -> impl Iterator<Item = ConfigProblem> + use<> {
+        self.stricter_limits_warning().await.into_iter().chain(self.clock_jump_warning())
+    }
+
+    fn clock_jump_warning(&self) -> Option<ConfigProblem> {
+        let (settings, jump) = (&self.config().cluster.retention, self.accepted_retention()?.pending_jump()?);
+        let (from, at) = (to_rfc3339(jump.since.saturating_sub(jump.skipped)), end_of_wait(settings, jump.since));
+        (settings.age.is_some() || settings.free).then(|| ConfigProblem {
+            effect: ProblemEffect::Warning,
+            subject: ProblemSubject::Settings,
+            problem: format!(
+                "the cluster's time jumped from {from:.0} to {:.0}, because it was down or its clocks are wrong. The records that \
+                 expired by that are hidden, and will be removed at {at}",
+                to_rfc3339(jump.since)
+            ),
+            action: "If the clocks are wrong, correct them before then. Otherwise wait, or run `millpond store expire`."
+                .to_owned(),
+        })
     }
 
     /// Says how much of this node's shards its settings will drop once they are in force, if anything.
-    pub async fn pending_retention_warning(&self) -> Option<ConfigProblem> {
+    async fn stricter_limits_warning(&self) -> Option<ConfigProblem> {
         let (settings, accepted) = (self.config().cluster.retention.clone(), self.accepted_retention()?);
         let wanted = Some(settings.limits()).filter(|wanted| accepted.in_force.loosest(*wanted) != *wanted)?;
         let (policy, now) = (wanted.policy(self.state.shards().count()), self.now());
@@ -81,17 +101,21 @@ impl NodeContext {
                 expired += if Some(meta.to) < first { meta.summary().rows } else { 0 };
             }
         }
-        let delay = i64::try_from(settings.removal_delay().as_nanos()).unwrap_or(i64::MAX);
-        let at = to_rfc3339(accepted.pending_since(wanted).unwrap_or(now).saturating_add(delay));
+        let at = end_of_wait(&settings, accepted.pending_since(wanted).unwrap_or(now));
         (expired > 0).then(|| ConfigProblem {
             effect: ProblemEffect::Warning,
             subject: ProblemSubject::Settings,
             problem: format!(
-                "the stricter retention removes {expired} of the {all} sealed records in this node's shards at {at:.0}, or \
+                "the stricter retention removes {expired} of the {all} sealed records in this node's shards at {at}, or \
                  sooner if full disks stop writes"
             ),
             action: "To keep them, undo the change before then. To remove them now, run `millpond store expire`."
                 .to_owned(),
         })
     }
+}
+
+fn end_of_wait(settings: &RetentionSettings, since: i64) -> String {
+    let delay = i64::try_from(settings.removal_delay().as_nanos()).unwrap_or(i64::MAX);
+    format!("{:.0}", to_rfc3339(since.saturating_add(delay)))
 }

@@ -218,15 +218,18 @@ impl ReplicaEraser {
     async fn erase_expired(&mut self, worker: &Worker, shard: ShardId, rules: &[FreeingRule]) -> Result<(), JobError> {
         let Some(shortest) = rules.iter().map(|freeing| freeing.rule.age).min() else { return Ok(()) };
         let interval = (shortest / limits::RETAINED_SEGMENTS_MIN).min(limits::RETENTION_FREE_INTERVAL);
-        let context = worker.context();
-        if self.rules_checked.is_none_or(|checked| checked.elapsed() >= interval)
-            && !context.state.time().is_unchecked(context.env.clock.now())
-        {
-            let now = worker.storage.now();
+        if self.rules_checked.is_none_or(|checked| checked.elapsed() >= interval) {
+            let (view, now) = (worker.view(shard).await?, worker.context().removal_time());
+            let started: Vec<_> =
+                rules.iter().filter_map(|freeing| Some((freeing, freeing.start(&view, now)?))).collect();
+            // A view pins its files.
+            drop(view);
             let wanted = |entry: &ListEntry| -> Wanted {
-                let expired = rules
+                let meta = entry.meta();
+                let expired = started
                     .iter()
-                    .filter(|freeing| freeing.from <= now && entry.meta().max_timestamp < freeing.rule.cutoff(now));
+                    .filter(|(freeing, start)| meta.from >= *start && meta.max_timestamp < freeing.rule.cutoff(now))
+                    .map(|(freeing, _)| freeing);
                 let key = expired.clone().fold(0, |key, freeing| key ^ freeing.fingerprint);
                 (expired.map(|freeing| Arc::clone(&freeing.deletion)).collect(), key)
             };

@@ -9,9 +9,12 @@ use std::time::Duration;
 
 use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState};
 use millpond_core::config::{Config, RetentionSettings};
-use millpond_core::id::{ClusterVersion, RaftIndex};
+use millpond_core::id::{ClusterVersion, Offset, RaftIndex};
+use millpond_core::limits;
+use millpond_core::query::ShardView;
 use millpond_core::query::deletion::Deletion;
 use millpond_core::retention::{AcceptedRetention, RetentionRule};
+use millpond_core::storage::segment_list::ListEntry;
 use serde::{Deserialize, Serialize};
 
 use crate::maintenance::{StorageHandle, nanoseconds};
@@ -63,52 +66,77 @@ pub(crate) fn changes(
 ) -> Result<Vec<ClusterCommand>, CatalogueError> {
     let mut new = wanted(config, cluster);
     let recorded = cluster.catalogue().all::<RuleRecord>()?;
-    let mut commands: Vec<_> =
-        recorded.iter().filter(|record| new.remove(&record.name).is_none()).map(|record| record.remove()).collect();
+    // A rule that a wrong clock has dated is recorded again.
+    let latest = now.saturating_add(nanoseconds(limits::STORED_TIME_AHEAD_MAX));
+    let outdated = recorded.iter().filter(|record| record.value.since > latest || new.remove(&record.name).is_none());
+    let mut commands: Vec<_> = outdated.map(|record| record.remove()).collect();
     commands.extend(new.keys().map(|name| ClusterCommand::create_object(name, &RuleRecord { since: now })));
     Ok(commands)
 }
 
 impl StorageHandle {
-    /// Moves the cluster's retention limits towards this node's settings. Stricter ones come into force after `delay`.
+    /// Moves the cluster's retention limits towards this node's settings, and records its time. Stricter limits and jumps of the time
+    /// come into force after `delay`.
     pub async fn accept_retention(&self, cluster: &ClusterState, delay: Duration) -> Result<(), CatalogueError> {
         if cluster.version() < ClusterVersion::RECOVERY {
             return Ok(());
         }
         let wanted = self.context.config().cluster.retention.limits();
-        let recorded = cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME);
-        let command = match recorded? {
-            // The cluster is new, or these limits were in force before its upgrade.
-            None => ClusterCommand::create_object(AcceptedRetention::NAME, &AcceptedRetention::at_once(wanted)),
-            Some(recorded) => match recorded.value.advance(wanted, self.now(), delay) {
-                next if next == recorded.value => return Ok(()),
-                next => recorded.replace(&next),
-            },
+        let recorded = cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME)?;
+        // Without a record, the cluster is new, or these limits were in force before its upgrade.
+        let last = recorded.as_ref().map_or(AcceptedRetention::at_once(wanted), |recorded| recorded.value);
+        let next = last.advance(wanted, self.now(), delay);
+        let command = match recorded {
+            None => ClusterCommand::create_object(AcceptedRetention::NAME, &next),
+            Some(_) if next == last => return Ok(()),
+            Some(recorded) => recorded.replace(&next),
         };
+        if let Some(jump) = next.pending_jump().filter(|_| last.pending_jump().is_none()) {
+            let (seconds, wait_seconds) = (jump.skipped / 1_000_000_000, delay.as_secs());
+            tracing::warn!(name: "clock_jumped", seconds, wait_seconds, "the cluster was down, or its clocks jumped; retention waits");
+        }
         change_catalogue(&self.context, command).await
     }
 }
 
-/// A rule that erases records from some time on.
+/// A rule that erases records.
 #[derive(Debug)]
 pub(super) struct FreeingRule {
     pub(super) rule: RetentionRule,
     pub(super) fingerprint: u64,
-    pub(crate) from: i64,
+    /// When its wait ends, or `None` for `retention.age`.
+    from: Option<i64>,
     pub(crate) deletion: Arc<Deletion>,
 }
 
-/// Returns the rules that are both wanted and recorded.
+impl FreeingRule {
+    fn new(rule: RetentionRule, from: Option<i64>) -> Option<Self> {
+        Some(Self { deletion: Arc::new(Deletion::of_rule(&rule).ok()?), fingerprint: rule.fingerprint(), from, rule })
+    }
+
+    /// Returns the offset from which the rule erases a shard's expired entries, if it does.
+    ///
+    /// `retention.age` drops segments only from the start of a shard. So it erases those behind one that will stay for long, such as one
+    /// that a wrong clock has dated.
+    pub(super) fn start(&self, view: &ShardView, now: i64) -> Option<Offset> {
+        if let Some(from) = self.from {
+            return (from <= now).then_some(Offset(0));
+        }
+        let soon = self.rule.cutoff(now).saturating_add(nanoseconds(self.rule.age / limits::RETAINED_SEGMENTS_MIN));
+        let mut retained = view.segments.iter().map(ListEntry::meta).filter(|meta| meta.to >= view.first);
+        retained.find(|meta| meta.max_timestamp > soon).map(|meta| meta.from)
+    }
+}
+
+/// Returns the rules that are both wanted and recorded, and the age that is in force.
 pub(super) fn freeing(config: &Config, cluster: &ClusterState) -> Vec<FreeingRule> {
-    let delay = nanoseconds(config.cluster.retention.removal_delay());
+    let (settings, catalogue) = (&config.cluster.retention, cluster.catalogue());
     let compile = |(name, rule): (String, RetentionRule)| {
-        let from = cluster.catalogue().get::<RuleRecord>(&name).ok()??.value.since.saturating_add(delay);
-        Some(FreeingRule {
-            deletion: Arc::new(Deletion::of_rule(&rule).ok()?),
-            fingerprint: rule.fingerprint(),
-            from,
-            rule,
-        })
+        let since = catalogue.get::<RuleRecord>(&name).ok()??.value.since;
+        FreeingRule::new(rule, Some(since.saturating_add(nanoseconds(settings.removal_delay()))))
     };
-    wanted(config, cluster).into_iter().filter_map(compile).collect()
+    let accepted = catalogue.get::<AcceptedRetention>(AcceptedRetention::NAME).ok().flatten();
+    let age = accepted.and_then(|accepted| accepted.value.in_force.loosest(settings.limits()).age);
+    let by_age = age.and_then(|age| FreeingRule::new(RetentionRule { tenant: None, matchers: Vec::new(), age }, None));
+    wanted(config, cluster).into_iter().filter_map(compile).chain(by_age).collect()
 }

@@ -68,11 +68,19 @@ pub fn register(storage: &StorageHandle) {
         Some(u64::from(progress.tier_error().is_some()))
     });
     let retention = state.clone();
-    metrics.gauge("retention_pending", "1 while stricter retention limits wait to come into force", move || {
-        let accepted =
-            retention.cluster().borrow().catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME).ok()?;
-        Some(u64::from(accepted.is_some_and(|accepted| accepted.value.pending.is_some())))
-    });
+    metrics.gauge(
+        "retention_pending",
+        "1 while removal waits after stricter retention limits or a jump of the clocks",
+        move || {
+            let accepted =
+                retention.cluster().borrow().catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME).ok()?;
+            Some(u64::from(
+                accepted.is_some_and(|accepted| {
+                    accepted.value.pending.is_some() || accepted.value.pending_jump().is_some()
+                }),
+            ))
+        },
+    );
     let recovered = state.clone();
     metrics.gauge("recovered_timestamp_seconds", "When `millpond recover` made this cluster, or 0", move || {
         let recoveries = recovered.cluster().borrow().catalogue().recoveries().ok()?;

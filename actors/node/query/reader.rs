@@ -192,8 +192,7 @@ impl ShardReaderFactory {
             })
         });
         let retention = self.context.config().cluster.retention.policy(self.context.state.shards().count());
-        let pending = self.context.hidden_by_pending_retention(now);
-        retention.hidden(now).into_iter().chain(pending).chain(of_tenants).chain(scope.hidden()).collect()
+        retention.hidden(now).into_iter().chain(of_tenants).chain(scope.hidden()).collect()
     }
 
     /// Creates the merger for a query's partial results.

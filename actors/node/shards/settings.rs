@@ -18,8 +18,8 @@ pub struct ReplicaSettings {
     pub head_age_max: Duration,
     /// The retention policy. Its size limit applies to the shard's whole family.
     pub retention: Arc<RetentionPolicy>,
-    /// The node's settings, while they are stricter than the limits in force.
-    pub pending_retention: Option<RetentionPolicy>,
+    /// The node's settings, which may be stricter than the limits in force.
+    pub wanted_retention: RetentionPolicy,
     in_force: RetentionLimits,
     pub compaction: CompactionPolicy,
     /// The configuration that the settings were derived from.
@@ -35,12 +35,16 @@ impl ReplicaSettings {
             head_limits: head_limits(context),
             head_age_max: config.node.limits.head_age_max.0,
             retention: Arc::new(in_force.policy(shards)),
-            pending_retention: (wanted != in_force).then(|| wanted.policy(shards)),
+            wanted_retention: wanted.policy(shards),
             in_force,
             compaction: compaction_policy(context),
             config,
             context: context.clone(),
         }
+    }
+
+    pub fn removal_time(&self) -> i64 {
+        self.context.removal_time()
     }
 
     /// Adopts a reloaded configuration or other retention limits. Returns false if nothing has changed.

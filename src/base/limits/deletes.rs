@@ -33,6 +33,10 @@ pub const DELETE_DEADLINE: Duration = HOUR.saturating_mul(7 * 24);
 pub const DELETE_DELAY_MAX: Duration = HOUR.saturating_mul(90 * 24);
 /// The default time for which a new or changed retention rule only hides records.
 pub const RETENTION_FREE_AFTER: Duration = HOUR.saturating_mul(24);
+/// How often the cluster records its time.
+pub const CLOCK_RECORD_INTERVAL: Duration = Duration::from_secs(600);
+/// A greater difference from the recorded time is a jump, which expires nothing at first.
+pub const CLOCK_STEP_MAX: Duration = CLOCK_RECORD_INTERVAL.saturating_mul(3);
 /// The longest interval at which a replica looks for records that retention rules free.
 pub const RETENTION_FREE_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval at which a node looks for records to erase and segments to tier, and at which the progress of deletes is polled.

@@ -31,6 +31,10 @@ impl SegmentLifecycleContext for FakeContext {
     fn uptime(&self) -> Duration {
         self.uptime
     }
+    fn removal_time(&self) -> i64 {
+        self.wall_clock()
+    }
+
     fn wall_clock(&self) -> i64 {
         self.seconds * SECOND
     }
@@ -76,7 +80,7 @@ impl Fixture {
             head_age_max: Duration::from_secs(60),
             idle_after: Duration::from_secs(10),
             idle_bytes_min: 100,
-            pending_retention: None,
+            wanted_retention: retention::RetentionPolicy::default(),
             retention: Arc::new(retention::RetentionPolicy {
                 age: Some(Duration::from_secs(1_000)),
                 ..Default::default()
@@ -485,7 +489,7 @@ fn the_metadata_group_snapshots_and_trims_everything_if_the_wal_must_free_a_file
 fn a_pending_retention_drops_one_local_segment_at_a_time_and_only_if_full_disks_stop_writes() {
     let mut fixture = Fixture::with_segments();
     let options = &mut fixture.lifecycle.options;
-    options.pending_retention = Some(Arc::unwrap_or_clone(std::mem::take(&mut options.retention)));
+    options.wanted_retention = Arc::unwrap_or_clone(std::mem::take(&mut options.retention));
     fixture.context.seconds = 1_001;
     fixture.context.disk_space = false;
     assert_eq!(fixture.step(RETENTION_CHECK), []);

@@ -98,8 +98,9 @@ fn segments_are_tiered_by_window_once_old_enough_or_at_once_if_a_disk_is_filling
     assert_eq!(run(48, 40, 0, false, &segments), 0);
     assert_eq!(run(48, 60, 0, false, &segments), 0, "the first segment waits for the rest of its day");
     assert_eq!(run(48, 69, 0, false, &segments), 2);
-    assert_eq!(run(2, 6, 0, false, &segments), 1, "but not for longer than `after`");
+    assert_eq!(run(10, 22, 0, false, &segments), 1, "but not for longer than `after`");
     assert_eq!(run(48, 31, 0, true, &segments), 2);
+    assert_eq!(run(48, 0, 600, false, &segments[2..]), 1, "a wrong clock has dated it");
     assert_eq!(
         [0, 600].map(|unchanged| run(48, 900, unchanged, false, &segments[..2])),
         [0, 2],

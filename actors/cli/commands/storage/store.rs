@@ -80,7 +80,7 @@ enum Command {
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Remove what a stricter `retention.age` or `retention.bytes` no longer keeps, without waiting a day
+    /// Remove what has expired after a stricter retention or a jump of the clocks, without waiting a day
     ///
     /// Reload every node first. A node that still has the old settings keeps the records.
     Expire(ChangeArgs),

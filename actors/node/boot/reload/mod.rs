@@ -76,7 +76,7 @@ impl ConfigReloader {
         let outcome = tokio::task::spawn_blocking(move || reloader.read_and_apply()).await;
         let mut outcome = outcome.unwrap_or_else(|error| Err(error.to_string()));
         if let Ok(report) = &mut outcome {
-            report.problems.extend(self.context.pending_retention_warning().await);
+            report.problems.extend(self.context.pending_retention_warnings().await);
         }
         let metrics = self.context.metrics.of::<ReloadMetrics>();
         metrics.reloads.get_or_create(&[("outcome", if outcome.is_ok() { "done" } else { "failed" }.into())]).inc();
@@ -108,7 +108,7 @@ impl ConfigReloader {
             reloader.read_and_check()
         });
         let mut problems = checked.await.map_err(|error| error.to_string())?;
-        problems.extend(self.context.pending_retention_warning().await);
+        problems.extend(self.context.pending_retention_warnings().await);
         Ok(problems)
     }
 

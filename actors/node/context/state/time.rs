@@ -99,15 +99,10 @@ impl ClusterTime {
     /// Returns the time by which a shard's leader acts, so that a single clock that is ahead expires no keys or records. With one replica,
     /// a node can lead before it has heard another clock. It then continues from the committed time.
     pub fn leader_time(&self, now: i64) -> i64 {
-        if self.is_unchecked(now) {
+        if self.readings.borrow().is_empty() && !self.bounds(now).is_majority {
             return now.min(self.committed.borrow().map_or(0, |committed| committed.now()));
         }
         self.clamped_now(now)
-    }
-
-    /// Returns true if this node has peers, and has heard none of their clocks since it started. Nothing may expire by its own.
-    pub fn is_unchecked(&self, now: i64) -> bool {
-        self.readings.borrow().is_empty() && !self.bounds(now).is_majority
     }
 
     /// Returns true if a stored time must come from clocks that were far ahead, and have been corrected since.
@@ -222,7 +217,6 @@ mod tests {
         node_state.time().record_committed(DAY);
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!(node_state.time().leader_time(60 * DAY), DAY + MINUTE);
-        assert!(node_state.time().is_unchecked(60 * DAY));
         node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 2 * DAY, []));
         assert_eq!(node_state.time().leader_time(60 * DAY), 2 * DAY + MINUTE);
     }

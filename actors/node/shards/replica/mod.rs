@@ -98,7 +98,7 @@ impl ReplicaArguments {
             idle_after,
             idle_bytes_min,
             retention: Arc::clone(&self.settings.retention),
-            pending_retention: self.settings.pending_retention.clone(),
+            wanted_retention: self.settings.wanted_retention.clone(),
             compaction: self.settings.compaction,
         }
     }

@@ -64,6 +64,10 @@ impl SegmentLifecycleContext for LifecycleReplicaContext<'_> {
         self.arguments.now()
     }
 
+    fn removal_time(&self) -> i64 {
+        self.arguments.settings.removal_time()
+    }
+
     fn progress(&self) -> Option<ReplicaProgress> {
         let (state_machine, core) = (self.state_machine?, self.core?);
         Some(state_machine.progress(core.role() == RaftRole::Leader, core.term()))

@@ -97,7 +97,8 @@ impl Worker {
             return Ok(());
         }
         let catalogue = context.state.cluster().borrow().catalogue().clone();
-        let due_before = storage.now().saturating_sub(nanoseconds(context.config().cluster.retention.removal_delay()));
+        let due_before =
+            context.removal_time().saturating_sub(nanoseconds(context.config().cluster.retention.removal_delay()));
         for (former, directory) in storage.adopted_tiers(&catalogue).map_err(JobError::failed)? {
             if !is_purging && former.value.adopted_at > Some(due_before) {
                 continue;
