@@ -39,7 +39,7 @@ const BASE: &[Rule] = &[
     ("memory", "limits"),
     ("time", "limits"),
     ("compaction", "entry id limits"),
-    ("retention", "entry id matcher mutant"),
+    ("retention", "entry id limits matcher mutant"),
     ("routing", "id label limits record"),
 ];
 

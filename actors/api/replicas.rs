@@ -1,7 +1,8 @@
 //! `/api/v1/replicas`: the state of the replicas on a node.
 
-use millpond_base::entry::GroupMembership;
+use millpond_base::entry::{GroupMembership, RaftRole};
 use millpond_base::id::{NodeId, Offset, RaftIndex, ReplicaId, ShardId, Term};
+use millpond_base::retention::RetainedData;
 use serde::{Deserialize, Serialize};
 
 /// The state of one replica on a node.
@@ -11,7 +12,7 @@ pub struct ReplicaStatus {
     /// `None` if no replica of the shard is placed on this node.
     pub replica: Option<ReplicaId>,
     pub phase: ReplicaPhase,
-    pub role: ReplicaRole,
+    pub role: RaftRole,
     pub term: Term,
     /// The leader's node, as far as this node knows.
     pub leader: Option<NodeId>,
@@ -52,6 +53,9 @@ pub struct ReplicaStatus {
     /// Segments that retention has removed since the replica started.
     pub dropped_segments: u64,
     pub dropped_bytes: u64,
+    /// The segments that retention has not dropped, which may be fewer than are on disk. Only the node itself knows them.
+    #[serde(skip)]
+    pub retained: RetainedData,
     /// The other replicas, if this one is the leader.
     pub followers: Vec<FollowerStatus>,
 }
@@ -63,7 +67,7 @@ impl ReplicaStatus {
             shard,
             replica: None,
             phase: ReplicaPhase::Absent,
-            role: ReplicaRole::Follower,
+            role: RaftRole::Follower,
             term: Term(0),
             leader: None,
             trimmed: RaftIndex(0),
@@ -85,13 +89,14 @@ impl ReplicaStatus {
             members: GroupMembership::default(),
             dropped_segments: 0,
             dropped_bytes: 0,
+            retained: RetainedData::default(),
             followers: Vec::new(),
         }
     }
 }
 
 /// The lifecycle phase of a replica's actor.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReplicaPhase {
     /// No replica of the shard runs on this node.
@@ -101,18 +106,6 @@ pub enum ReplicaPhase {
     Serving,
     /// The actor has exited and will be restarted. `/api/v1/tree` shows the reason.
     Down,
-}
-
-/// The Raft role of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ReplicaRole {
-    /// A learner, or a replica that is not a member of the group.
-    Learner,
-    Follower,
-    PreCandidate,
-    Candidate,
-    Leader,
 }
 
 /// The replication progress of a follower, as its leader sees it.

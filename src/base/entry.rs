@@ -56,6 +56,19 @@ pub struct RaftPosition {
     pub term: Term,
 }
 
+/// The Raft role of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RaftRole {
+    /// Follows a leader and never campaigns: a learner, or a replica that is not currently a member.
+    Learner,
+    Follower,
+    /// Is requesting pre-votes.
+    PreCandidate,
+    Candidate,
+    Leader,
+}
+
 /// A Raft group's membership as of one entry. Empty if it is not known yet.
 ///
 /// A group changes its voters through a joint configuration, in which every decision needs a majority of both the old and the new voters.

@@ -31,7 +31,7 @@ mod tests;
 mod world;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+pub use millpond_base::entry::RaftRole;
 
 use crate::class::ErrorClass;
 use crate::entry::{GroupMembership, HardState, RaftEntry, RaftEntryKind, RaftPosition};
@@ -239,19 +239,6 @@ pub enum ReadIndexError {
     Busy,
     /// No majority responded within `READ_TICKS_MAX`.
     Timeout,
-}
-
-/// The Raft role of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum RaftRole {
-    /// Follows a leader and never campaigns: a learner, or a replica that is not currently a member.
-    Learner,
-    Follower,
-    /// Is requesting pre-votes.
-    PreCandidate,
-    Candidate,
-    Leader,
 }
 
 /// An error in a replica's input. A rejected event leaves the replica unchanged.

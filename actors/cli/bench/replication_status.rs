@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use millpond_api::moves::MoveReport;
 use millpond_api::nodes::ClusterReport;
-use millpond_api::replicas::{FollowerStatus, ReplicaRole, ReplicaStatus};
+use millpond_api::replicas::{FollowerStatus, ReplicaStatus};
 use millpond_client::http::Client;
+use millpond_core::consensus::RaftRole;
 use millpond_core::id::{NodeId, ShardId};
 use millpond_core::limits;
 use millpond_testbed::observe;
@@ -43,7 +44,7 @@ impl ReplicationHealth {
         for url in urls {
             let of_node = observe::replicas(client, url).await?;
             let seen: ClusterReport = observe::get_json(client, &format!("{url}/api/v1/nodes")).await?;
-            let led = |report: &&ReplicaStatus| report.role == ReplicaRole::Leader && report.shard != ShardId::METADATA;
+            let led = |report: &&ReplicaStatus| report.role == RaftRole::Leader && report.shard != ShardId::METADATA;
             leads.insert(seen.seen_from, of_node.iter().filter(led).count());
             reports.extend(of_node);
             moves.get_or_insert(seen.moves);
@@ -72,7 +73,7 @@ impl ReplicationHealth {
 
 /// Counts a shard's caught-up voters on live nodes, including the leader. If two nodes claim leadership, the higher term wins.
 fn healthy_replicas(shard: ShardId, reports: &[ReplicaStatus], live_nodes: &BTreeSet<NodeId>) -> usize {
-    let led = reports.iter().filter(|report| report.shard == shard && report.role == ReplicaRole::Leader);
+    let led = reports.iter().filter(|report| report.shard == shard && report.role == RaftRole::Leader);
     let Some(led) = led.max_by_key(|report| report.term) else { return 0 };
     let close = led.committed.0.saturating_sub(limits::CAUGHT_UP_ENTRIES);
     let follows = |follower: &&FollowerStatus| {
@@ -139,7 +140,7 @@ mod tests {
         };
         let followers = (2..).zip(followers).map(follower).collect();
         let (term, committed) = (Term(term), RaftIndex(1_000));
-        ReplicaStatus { role: ReplicaRole::Leader, term, committed, followers, ..ReplicaStatus::absent(SHARD) }
+        ReplicaStatus { role: RaftRole::Leader, term, committed, followers, ..ReplicaStatus::absent(SHARD) }
     }
 
     const SHARD: ShardId = ShardId(3);

@@ -1,6 +1,7 @@
 //! Decides by which limits and which time data may be removed now, and describes what will be removed later.
 
 use millpond_api::config::{ConfigProblem, ProblemEffect, ProblemSubject};
+use millpond_api::replicas::ReplicaPhase;
 use millpond_core::config::{ByteSize, ConfigDuration, RetentionSettings};
 use millpond_core::id::{ClusterVersion, ShardId};
 use millpond_core::limits;
@@ -12,7 +13,6 @@ use tokio::time::timeout;
 
 use super::NodeContext;
 use crate::context::messages::ReplicaMessage;
-use crate::context::state::LocalReplicaPhase;
 
 impl NodeContext {
     pub fn accepted_retention(&self) -> Option<AcceptedRetention> {
@@ -35,7 +35,7 @@ impl NodeContext {
         // A node that is still replaying the metadata group's log may see an older version than the cluster has.
         let keeps_no_record = || {
             let metadata = self.state.shards().status(ShardId::METADATA);
-            metadata.is_some_and(|it| it.phase == LocalReplicaPhase::Serving && it.applied >= it.committed)
+            metadata.is_some_and(|it| it.phase == ReplicaPhase::Serving && it.applied >= it.committed)
                 && self.state.cluster().version() < ClusterVersion::RECOVERY
         };
         match self.accepted_retention() {

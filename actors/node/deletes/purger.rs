@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use millpond_api::replicas::ReplicaPhase;
 use millpond_core::id::{RaftIndex, ShardId};
 use tokio::sync::oneshot;
 
-use crate::context::state::{LocalReplicaPhase, StageTarget};
+use crate::context::state::StageTarget;
 use crate::maintenance::job::{Job, JobError, Worker};
 use crate::shards::wal_writer::WalWriterMessage;
 
@@ -40,7 +41,7 @@ impl Purger {
             purged.map_err(|delay| JobError::waiting(format!("the metadata group: {delay}")))?;
             for shard in worker.storage.held_shards().await.map_err(JobError::Failed)? {
                 let status =
-                    context.state.shards().status(shard).filter(|status| status.phase == LocalReplicaPhase::Serving);
+                    context.state.shards().status(shard).filter(|status| status.phase == ReplicaPhase::Serving);
                 if status.is_none_or(|status| status.trimmed < target.through(shard)) {
                     let purged = worker.purge(shard, target.through(shard)).await;
                     purged.map_err(|delay| JobError::waiting(format!("{shard}: {delay}")))?;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use millpond_api::replicas::ReplicaPhase;
 use millpond_core::consensus::RaftRole;
 use millpond_core::id::{Offset, RaftIndex, ShardId};
 use millpond_core::limits;
@@ -14,7 +15,6 @@ use tokio::time::{Instant, sleep};
 use super::{SUPERVISOR, StorageHandle};
 use crate::context::NodeContext;
 use crate::context::messages::{PurgeDelay, ReplicaMessage};
-use crate::context::state::LocalReplicaPhase;
 use crate::runtime::env::ThreadPoolKind;
 use crate::runtime::env::store::{StoreError, StoreErrorKind};
 use crate::runtime::supervision::{ChildSpec, NoMessage, SelfRef};
@@ -112,7 +112,7 @@ impl Worker {
     pub(crate) fn serving_shards(&self) -> Vec<ShardId> {
         let statuses = self.context().state.shards().statuses().into_iter();
         statuses
-            .filter(|status| status.phase == LocalReplicaPhase::Serving && status.shard != ShardId::METADATA)
+            .filter(|status| status.phase == ReplicaPhase::Serving && status.shard != ShardId::METADATA)
             .map(|status| status.shard)
             .collect()
     }

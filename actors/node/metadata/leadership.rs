@@ -4,6 +4,7 @@
 //! leader received the request: the transfer happens later and may still fail. This module does not choose the target.
 
 use bytes::Bytes;
+use millpond_api::replicas::ReplicaStatus;
 use millpond_core::class::ErrorClass;
 use millpond_core::consensus::RaftRole;
 use millpond_core::id::{NodeId, ShardId};
@@ -13,7 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::context::NodeContext;
 use crate::context::messages::ReplicaMessage;
-use crate::context::state::ReplicaReport;
 use crate::peers::links::RpcResponder;
 
 /// The error of a leadership transfer request.
@@ -96,7 +96,7 @@ fn transfer_leadership_locally(
 }
 
 /// Checks that the local replica is the leader and that `to` is eligible to take over.
-fn check(status: &ReplicaReport, node: NodeId, to: NodeId, fit: bool) -> Result<(), LeadershipTransferError> {
+fn check(status: &ReplicaStatus, node: NodeId, to: NodeId, fit: bool) -> Result<(), LeadershipTransferError> {
     let shard = status.shard;
     if status.role != RaftRole::Leader {
         return Err(LeadershipTransferError::NotLeader { node, shard });
@@ -112,16 +112,16 @@ fn check(status: &ReplicaReport, node: NodeId, to: NodeId, fit: bool) -> Result<
 
 #[cfg(test)]
 mod tests {
+    use millpond_api::replicas::FollowerStatus;
     use millpond_core::id::{RaftIndex, ReplicaId};
 
     use super::*;
-    use crate::context::state::FollowerProgress;
 
     const SHARD: ShardId = ShardId(3);
     const HERE: NodeId = NodeId(1);
 
-    fn leader() -> ReplicaReport {
-        let follower = |node: u64, active, needs_snapshot| FollowerProgress {
+    fn leader() -> ReplicaStatus {
+        let follower = |node: u64, active, needs_snapshot| FollowerStatus {
             replica: ReplicaId(node),
             node: NodeId(node),
             learner: false,
@@ -130,9 +130,9 @@ mod tests {
             active,
             needs_snapshot,
         };
-        let learner = FollowerProgress { learner: true, ..follower(5, true, false) };
+        let learner = FollowerStatus { learner: true, ..follower(5, true, false) };
         let followers = vec![follower(2, true, false), follower(3, false, false), follower(4, true, true), learner];
-        ReplicaReport { role: RaftRole::Leader, followers, ..ReplicaReport::unknown(SHARD) }
+        ReplicaStatus { role: RaftRole::Leader, followers, ..ReplicaStatus::absent(SHARD) }
     }
 
     #[test]
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn a_follower_cannot_transfer_leadership() {
-        let follower = ReplicaReport { role: RaftRole::Follower, ..leader() };
+        let follower = ReplicaStatus { role: RaftRole::Follower, ..leader() };
         let refused = check(&follower, HERE, NodeId(2), true).unwrap_err();
         assert_eq!(
             (refused.class(), refused.to_string().contains("is no longer the leader")),

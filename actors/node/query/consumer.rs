@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond_api::replicas::ReplicaPhase;
 use millpond_core::id::{RaftIndex, ShardId};
 use millpond_core::limits;
 use millpond_core::query::QueryError;
@@ -56,7 +57,7 @@ impl ConsumerReader {
     fn local_end(&self, shard: ShardId) -> Option<u64> {
         let context = self.reader.context();
         let status = context.state.shards().watch(shard)?.borrow();
-        let is_serving = status.report.phase == crate::context::state::LocalReplicaPhase::Serving;
+        let is_serving = status.report.phase == ReplicaPhase::Serving;
         (is_serving && status.report.leader == Some(context.env.node)).then_some(status.report.next_offset.0)
     }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use millpond_api::replicas::ReplicaPhase;
 use millpond_core::deletion::DeleteRequest;
 use millpond_core::health::ClusterHealth;
 use millpond_core::id::{Offset, RaftIndex, ShardId};
@@ -37,7 +38,7 @@ use super::time_slices::{QueryHandle, QueryMemory, SharedQueryScheduler, TimeSli
 use crate::context::NodeContext;
 use crate::context::messages::{ReadRefusal, ReplicaMessage};
 use crate::context::preview::logged_view;
-use crate::context::state::{LEADER_POLL, LocalReplicaPhase};
+use crate::context::state::LEADER_POLL;
 use crate::query::metrics::QueryMetrics;
 use crate::runtime::env::ThreadPoolKind;
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
@@ -495,7 +496,7 @@ impl ShardReader {
     pub(super) fn is_following(&self, shard: ShardId) -> bool {
         let report = self.context.state.shards().status(shard);
         self.context.state.health().keeps_up(self.context.env.node)
-            && report.is_some_and(|report| report.phase == LocalReplicaPhase::Serving && report.leader.is_some())
+            && report.is_some_and(|report| report.phase == ReplicaPhase::Serving && report.leader.is_some())
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::Response;
 use http_body_util::BodyExt as _;
+use millpond_api::replicas::ReplicaPhase;
 use millpond_core::config::Config;
 use millpond_core::consensus::RaftRole;
 use millpond_core::id::{BootId, DataDirId, IdempotencyKey, NodeId, RaftIndex, Term};
@@ -27,7 +28,7 @@ use crate::context::NodeHandles;
 use crate::context::group_dir::GroupDirQueues;
 use crate::context::memory::MemoryPools;
 use crate::context::messages::{ReadRefusal, ReplicaMessage};
-use crate::context::state::{LocalReplicaPhase, NodeState};
+use crate::context::state::NodeState;
 use crate::context::transfers::TransferCoordinator;
 use crate::peers::links::PeerLinks;
 use crate::runtime::env::knobs::TuningParameters;
@@ -149,7 +150,7 @@ impl TestNode {
 
     fn set_leader(&self, shard: u32, leader: Option<NodeId>) {
         self.context.state.shards().watch(ShardId(shard)).unwrap().send_modify(|slot| {
-            (slot.report.leader, slot.report.phase) = (leader, LocalReplicaPhase::Serving);
+            (slot.report.leader, slot.report.phase) = (leader, ReplicaPhase::Serving);
             slot.report.role = if leader == Some(NODE) { RaftRole::Leader } else { RaftRole::Follower };
         });
     }

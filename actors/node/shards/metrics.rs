@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use millpond_api::replicas::{FollowerStatus, ReplicaStatus};
 use millpond_core::consensus::RaftRole;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
 
-use crate::context::state::{FollowerProgress, NodeState, ReplicaReport};
+use crate::context::state::NodeState;
 use crate::runtime::metrics::{CounterFamily, DurationHistogram, MetricSet, Metrics};
 
 /// Metrics of commits, seals, compaction and retention.
@@ -159,11 +160,11 @@ pub fn register(metrics: &Metrics, state: &NodeState) {
 
     let for_roles = state.clone();
     metrics.sampled("shard_role", "The Raft role of this node's replica of a shard", MetricType::Gauge, move || {
-        let role = |status: &ReplicaReport| ("role", format!("{:?}", status.role).to_lowercase());
+        let role = |status: &ReplicaStatus| ("role", format!("{:?}", status.role).to_lowercase());
         for_roles.shards().statuses().iter().map(|status| ([shard_label(status), role(status)], 1)).collect()
     });
 
-    let per_shard = |name, help, read: fn(&ReplicaReport) -> Option<u64>| {
+    let per_shard = |name, help, read: fn(&ReplicaStatus) -> Option<u64>| {
         let state = state.clone();
         metrics.sampled(name, help, MetricType::Gauge, move || {
             state.shards().statuses().iter().filter_map(|status| Some(([shard_label(status)], read(status)?))).collect()
@@ -184,7 +185,7 @@ pub fn register(metrics: &Metrics, state: &NodeState) {
     metrics.gauge("shards", "Shards in the cluster", move || Some(for_total.shards().count().into()));
     metrics.gauge("writable_shards", "Shards that take records", move || Some(for_writable.writable_shards().into()));
 
-    let count_shards = |name, help, matches: fn(&ReplicaReport, u32) -> bool| {
+    let count_shards = |name, help, matches: fn(&ReplicaStatus, u32) -> bool| {
         let state = state.clone();
         metrics.gauge(name, help, move || {
             let copies = state.cluster().borrow().replication_factor();
@@ -201,17 +202,17 @@ pub fn register(metrics: &Metrics, state: &NodeState) {
     });
 }
 
-fn shard_label(status: &ReplicaReport) -> (&'static str, String) {
+fn shard_label(status: &ReplicaStatus) -> (&'static str, String) {
     ("shard", status.shard.0.to_string())
 }
 
-fn follower_lag(status: &ReplicaReport) -> Option<u64> {
+fn follower_lag(status: &ReplicaStatus) -> Option<u64> {
     let slowest = status.followers.iter().map(|follower| follower.matched).min()?;
     (status.role == RaftRole::Leader).then(|| status.committed.0.saturating_sub(slowest.0))
 }
 
-fn is_under_replicated(status: &ReplicaReport, copies: u32) -> bool {
-    let is_in_sync = |follower: &FollowerProgress| follower.active && follower.caught_up && !follower.needs_snapshot;
+fn is_under_replicated(status: &ReplicaStatus, copies: u32) -> bool {
+    let is_in_sync = |follower: &FollowerStatus| follower.active && follower.caught_up && !follower.needs_snapshot;
     status.role == RaftRole::Leader
         && (status.followers.len() + 1 < copies as usize || !status.followers.iter().all(is_in_sync))
 }
@@ -255,7 +256,7 @@ mod tests {
         let registry = Metrics::default();
         let state = NodeState::new(NodeId(1), 2, &test_tree(false));
         register(&registry, &state);
-        let follower = FollowerProgress {
+        let follower = FollowerStatus {
             replica: ReplicaId(2),
             learner: false,
             caught_up: false,
@@ -264,12 +265,12 @@ mod tests {
             active: true,
             needs_snapshot: false,
         };
-        state.shards().set_status(ReplicaReport {
+        state.shards().set_status(ReplicaStatus {
             role: RaftRole::Leader,
             leader: Some(NodeId(1)),
             committed: RaftIndex(42),
             followers: vec![follower],
-            ..ReplicaReport::unknown(ShardId(1))
+            ..ReplicaStatus::absent(ShardId(1))
         });
         assert_scraped(
             &registry,

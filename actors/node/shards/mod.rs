@@ -24,6 +24,7 @@ use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use millpond_api::replicas::ReplicaStatus;
 use millpond_core::class::ErrorClass;
 use millpond_core::cluster::ClusterState;
 use millpond_core::compaction;
@@ -37,7 +38,6 @@ use crate::context::NodeContext;
 use crate::context::group_dir::GroupDirQueue;
 use crate::context::messages::ReplicaMessage;
 use crate::context::registry::SharedRegistry;
-use crate::context::state::ReplicaReport;
 use crate::context::state::heads::{HeadLimits, HeadUsage};
 use crate::runtime::env::ExitReason;
 use crate::runtime::supervision::{
@@ -315,7 +315,7 @@ impl ShardsState {
                 running.phase = ReplicaRunPhase::Deleting;
                 let replica = running.replica;
                 // From here on, this node learns the shard's leader from its peers.
-                self.context.state.shards().set_status(ReplicaReport::unknown(shard));
+                self.context.state.shards().set_status(ReplicaStatus::absent(shard));
                 self.context.transfers.replica_removed(shard);
                 if !std::mem::replace(&mut running.raft_log_deleted, true) {
                     // Sending cannot fail, because the WAL writer runs as long as the node does.
@@ -380,12 +380,16 @@ impl ShardsState {
         }
         let cluster = node_state.cluster().borrow().clone();
         let held = node_state.shards().statuses().into_iter().filter(|status| status.replica.is_some());
-        let head = |status: ReplicaReport| HeadUsage {
-            shard: status.shard,
-            led: status.leader == Some(self.context.env.node),
-            unsealed: head_limits.weighted_size(status.unsealed()),
-            sealing: head_limits.weighted_size(status.head()) - head_limits.weighted_size(status.unsealed()),
-            seal_requested: node_state.peers().max_pressure(cluster.replica_locations(status.shard).into_values()).asks,
+        let head = |ref status @ ReplicaStatus { shard, leader, .. }| {
+            let (all, unsealed) = head_limits.weighted_sizes(status);
+            let seal_requested = node_state.peers().max_pressure(cluster.replica_locations(shard).into_values()).asks;
+            HeadUsage {
+                shard,
+                led: leader == Some(self.context.env.node),
+                unsealed,
+                sealing: all - unsealed,
+                seal_requested,
+            }
         };
         let heads: Vec<HeadUsage> = held.map(head).collect();
         for shard in head_limits.shards_to_seal(&heads) {

@@ -13,6 +13,7 @@ mod round;
 use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_api::moves::TransferKind;
+use millpond_api::replicas::{ReplicaPhase, ReplicaStatus};
 use millpond_core::consensus::RaftRole;
 use millpond_core::entry::SegmentMeta;
 use millpond_core::id::{NodeId, Offset, RaftIndex, ShardId};
@@ -31,7 +32,6 @@ use tokio::time::{Instant, sleep};
 use crate::context::NodeContext;
 use crate::context::group_dir::GroupDirQueue;
 use crate::context::messages::ReplicaMessage;
-use crate::context::state::{LocalReplicaPhase, ReplicaReport};
 use crate::peers::links::RpcMethod;
 use crate::runtime::supervision::{AbortOnDrop, Actor, ActorAddress, ActorError, ChildSpec, SelfRef};
 use crate::shards::metrics::{ScrubMetrics, TransferMetrics};
@@ -333,7 +333,7 @@ impl ScrubWorker {
     /// serving replica will soon write its own.
     fn is_stuck(&self) -> bool {
         let ScrubberArguments { shard, context, .. } = &self.arguments;
-        context.state.shards().status(*shard).is_some_and(|status| status.phase != LocalReplicaPhase::Serving)
+        context.state.shards().status(*shard).is_some_and(|status| status.phase != ReplicaPhase::Serving)
     }
 
     /// Fetches a newer snapshot and its segments, for the replica to restart from.
@@ -350,7 +350,7 @@ impl ScrubWorker {
     /// If the local replica leads a shard, requests a seal so that all replicas write a new snapshot. Returns true if it did.
     fn request_new_snapshot(&self, damaged: RaftIndex) -> bool {
         let ScrubberArguments { shard, context, .. } = &self.arguments;
-        let leads = |status: ReplicaReport| status.role == RaftRole::Leader && status.applied >= damaged;
+        let leads = |status: ReplicaStatus| status.role == RaftRole::Leader && status.applied >= damaged;
         let leads = *shard != ShardId::METADATA && context.state.shards().status(*shard).is_some_and(leads);
         let replica = context.state.shards().replica(*shard).filter(|_| leads);
         replica.is_some_and(|replica| replica.cast(ReplicaMessage::Seal { force_trim: false }).is_ok())

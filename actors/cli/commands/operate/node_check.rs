@@ -8,8 +8,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, ValueEnum};
 use millpond_api::health::{NodeProblem, ProblemCause};
 use millpond_api::nodes::ClusterReport;
-use millpond_api::replicas::{ReplicaRole, ReplicaStatus};
+use millpond_api::replicas::ReplicaStatus;
 use millpond_api::status::{DiskWatermark, StatusReport};
+use millpond_core::consensus::RaftRole;
 use millpond_core::id::NodeId;
 
 use crate::cluster::admin::{cluster, member};
@@ -96,7 +97,7 @@ async fn check_replicas(node: &NodesArgs) -> Result<()> {
 
 /// A learner is left out: it is part of a move, and no majority depends on it.
 fn follows(own: &ReplicaStatus) -> bool {
-    own.replica.is_some() && !matches!(own.role, ReplicaRole::Leader | ReplicaRole::Learner)
+    own.replica.is_some() && !matches!(own.role, RaftRole::Leader | RaftRole::Learner)
 }
 
 fn is_behind(own: &ReplicaStatus, leaders: &BTreeMap<NodeId, Vec<ReplicaStatus>>) -> bool {
@@ -138,7 +139,7 @@ mod tests {
         assert!(is_behind(&own, &leaders(0, false)));
         assert!(is_behind(&own, &leaders(1, true)));
         assert!(is_behind(&ReplicaStatus { leader: None, ..own.clone() }, &leaders(0, true)));
-        assert!(!is_behind(&ReplicaStatus { role: ReplicaRole::Learner, ..own }, &leaders(0, false)));
+        assert!(!is_behind(&ReplicaStatus { role: RaftRole::Learner, ..own }, &leaders(0, false)));
         assert!(!is_behind(&absent, &leaders(0, false)));
     }
 

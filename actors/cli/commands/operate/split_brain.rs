@@ -8,7 +8,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use millpond_api::replicas::{ReplicaPhase, ReplicaRole, ReplicaStatus};
+use millpond_api::replicas::{ReplicaPhase, ReplicaStatus};
+use millpond_core::consensus::RaftRole;
 use millpond_core::id::{NodeId, ShardId, Term};
 use serde::Serialize;
 use serde_json::json;
@@ -87,7 +88,7 @@ fn compare(views: &BTreeMap<NodeId, Vec<ReplicaStatus>>) -> Vec<SplitBrainFindin
 
 fn compare_group(shard: ShardId, replicas: &[(NodeId, &ReplicaStatus)]) -> Option<SplitBrainFinding> {
     let mut leaders: BTreeMap<Term, Vec<String>> = BTreeMap::new();
-    for (node, report) in replicas.iter().filter(|(_, report)| report.role == ReplicaRole::Leader) {
+    for (node, report) in replicas.iter().filter(|(_, report)| report.role == RaftRole::Leader) {
         let committed = format!("node {node} (commit index {}, last index {})", report.committed, report.appended);
         leaders.entry(report.term).or_default().push(committed);
     }
@@ -114,7 +115,7 @@ mod tests {
 
     const SHARD: ShardId = ShardId(3);
 
-    fn report(role: ReplicaRole, term: u64, leader: Option<u64>) -> ReplicaStatus {
+    fn report(role: RaftRole, term: u64, leader: Option<u64>) -> ReplicaStatus {
         let (term, leader) = (Term(term), leader.map(NodeId));
         ReplicaStatus { phase: ReplicaPhase::Serving, role, term, leader, ..ReplicaStatus::absent(SHARD) }
     }
@@ -125,13 +126,13 @@ mod tests {
 
     #[test]
     fn agreement_on_one_leader_has_no_findings() {
-        let follower = report(ReplicaRole::Follower, 4, Some(1));
-        assert_eq!(findings([report(ReplicaRole::Leader, 4, Some(1)), follower.clone(), follower]), []);
+        let follower = report(RaftRole::Follower, 4, Some(1));
+        assert_eq!(findings([report(RaftRole::Leader, 4, Some(1)), follower.clone(), follower]), []);
     }
 
     #[test]
     fn two_leaders_in_one_term_are_a_split_brain() {
-        let found = findings([report(ReplicaRole::Leader, 4, Some(1)), report(ReplicaRole::Leader, 4, Some(2))]);
+        let found = findings([report(RaftRole::Leader, 4, Some(1)), report(RaftRole::Leader, 4, Some(2))]);
         assert!(found.len() == 1 && found[0].split, "{found:?}");
         assert!(
             found[0].what.contains("2 leaders in term 4: node 1 (commit index 0, last index 0), node 2"),
@@ -141,15 +142,15 @@ mod tests {
 
     #[test]
     fn a_deposed_leader_or_a_candidate_is_reported_but_is_not_a_split_brain() {
-        let deposed = findings([report(ReplicaRole::Leader, 4, Some(1)), report(ReplicaRole::Leader, 5, Some(2))]);
+        let deposed = findings([report(RaftRole::Leader, 4, Some(1)), report(RaftRole::Leader, 5, Some(2))]);
         assert!(deposed.len() == 1 && !deposed[0].split);
-        let alone = findings([report(ReplicaRole::Leader, 4, Some(1)), report(ReplicaRole::Candidate, 4, None)]);
+        let alone = findings([report(RaftRole::Leader, 4, Some(1)), report(RaftRole::Candidate, 4, None)]);
         assert!(alone[0].what.ends_with("node 2 reports no leader in term 4 (commit index 0)"), "{alone:?}");
     }
 
     #[test]
     fn a_node_without_a_replica_is_ignored() {
-        let absent = ReplicaStatus { phase: ReplicaPhase::Absent, ..report(ReplicaRole::Follower, 0, Some(7)) };
-        assert_eq!(findings([report(ReplicaRole::Leader, 4, Some(1)), absent]), []);
+        let absent = ReplicaStatus { phase: ReplicaPhase::Absent, ..report(RaftRole::Follower, 0, Some(7)) };
+        assert_eq!(findings([report(RaftRole::Leader, 4, Some(1)), absent]), []);
     }
 }

@@ -14,6 +14,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use millpond_api::replicas::ReplicaStatus;
 use millpond_core::id::ShardId;
 use millpond_core::limits;
 use millpond_core::memory::NodeMemoryLimits;
@@ -98,6 +99,12 @@ impl HeadLimits {
     /// memory use scaled from the memory limit to the size limits.
     pub fn weighted_size(&self, taken: HeadSize) -> u64 {
         taken.raw.max(scale(self.unsealed + 2 * self.sealing, taken.memory, self.memory))
+    }
+
+    /// Returns the weighted sizes of a replica's whole head, and of the part that is not being sealed yet.
+    pub fn weighted_sizes(&self, status: &ReplicaStatus) -> (u64, u64) {
+        let weighted = |raw, memory| self.weighted_size(HeadSize { raw, memory });
+        (weighted(status.head_bytes, status.head_memory), weighted(status.unsealed_bytes, status.unsealed_memory))
     }
 
     /// Returns the shards whose heads should be sealed now, largest first.

@@ -25,7 +25,6 @@ pub mod heads;
 mod health;
 mod peers;
 mod recency;
-mod replica_report;
 mod shards;
 mod tenants;
 mod time;
@@ -33,6 +32,7 @@ mod time;
 use std::sync::Arc;
 
 use millpond_api::health::NodeProblem;
+use millpond_api::replicas::ReplicaPhase;
 use millpond_core::cluster::ClusterState;
 use millpond_core::health::{ClusterHealth, DiskCondition, Fitness, RecordIntake};
 use millpond_core::id::{NodeId, ShardId};
@@ -46,7 +46,6 @@ pub use self::freshness::{ClusterStateConfirmation, ClusterStateLease};
 pub use self::health::HealthTable;
 pub use self::peers::PeerTable;
 pub use self::recency::ReplicaRecency;
-pub use self::replica_report::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
 pub use self::shards::{LEADER_POLL, ShardStatus, ShardTable};
 pub use self::tenants::{TenantAdmittedBytes, TenantRateLimiters, UsageReport};
 pub use self::time::{ClusterTime, TimeBounds};
@@ -254,7 +253,7 @@ impl NodeState {
             .statuses()
             .into_iter()
             .take(self.writable_shards() as usize)
-            .filter(|status| status.leader.is_none() || status.phase == LocalReplicaPhase::Recovering)
+            .filter(|status| status.leader.is_none() || status.phase == ReplicaPhase::Recovering)
             .map(|status| status.shard.to_string())
             .collect();
         if !leaderless.is_empty() {
@@ -293,6 +292,7 @@ impl NodeState {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use millpond_api::replicas::ReplicaStatus;
     use millpond_core::cluster::ClusterCommand;
     use millpond_core::consensus::RaftRole;
     use millpond_core::id::ShardId;
@@ -402,23 +402,18 @@ pub(crate) mod tests {
         let node_state = node_state();
         let shard = ShardId(3);
         let set_status = |phase, leader| {
-            node_state.shards().set_status(ReplicaReport { phase, leader, ..ReplicaReport::unknown(shard) })
+            node_state.shards().set_status(ReplicaStatus { phase, leader, ..ReplicaStatus::absent(shard) })
         };
-        set_status(LocalReplicaPhase::Serving, Some(NodeId(1)));
+        set_status(ReplicaPhase::Serving, Some(NodeId(1)));
         node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 0, [shard]));
         assert_eq!(node_state.shards().leader(shard), Some(NodeId(1)), "the local replica takes precedence");
-        for phase in [
-            LocalReplicaPhase::Down,
-            LocalReplicaPhase::Absent,
-            LocalReplicaPhase::Recovering,
-            LocalReplicaPhase::Serving,
-        ] {
+        for phase in [ReplicaPhase::Down, ReplicaPhase::Absent, ReplicaPhase::Recovering, ReplicaPhase::Serving] {
             set_status(phase, None);
             assert_eq!(node_state.shards().leader(shard), Some(NodeId(2)), "{phase:?}");
         }
         node_state.peer_disconnected(NodeId(2));
         assert_eq!(node_state.shards().leader(shard), None);
-        set_status(LocalReplicaPhase::Absent, None);
+        set_status(ReplicaPhase::Absent, None);
         assert_eq!(node_state.shards().leader(shard), None);
     }
 
@@ -436,10 +431,10 @@ pub(crate) mod tests {
         node_state.record_announcement(NodeId(4), &NodeAnnouncement::new(true, 0, [shard]));
         node_state.record_announcement(NodeId(3), &NodeAnnouncement::new(true, 0, []));
         assert_eq!(node_state.shards().leader(shard), Some(NodeId(4)));
-        node_state.shards().set_status(ReplicaReport {
-            phase: LocalReplicaPhase::Serving,
+        node_state.shards().set_status(ReplicaStatus {
+            phase: ReplicaPhase::Serving,
             leader: Some(deposed),
-            ..ReplicaReport::unknown(shard)
+            ..ReplicaStatus::absent(shard)
         });
         node_state.shards().set_leader_hint(shard, deposed, NodeId(3));
         assert_eq!(node_state.shards().leader(shard), Some(deposed), "the local replica takes precedence");
@@ -449,7 +444,7 @@ pub(crate) mod tests {
     fn only_gaining_or_losing_leadership_notifies_subscribers() {
         let node_state = node_state();
         let set_status =
-            |role| node_state.shards().set_status(ReplicaReport { role, ..ReplicaReport::unknown(ShardId(2)) });
+            |role| node_state.shards().set_status(ReplicaStatus { role, ..ReplicaStatus::absent(ShardId(2)) });
         let changes = || *node_state.shards().announcements().borrow();
         set_status(RaftRole::Follower);
         set_status(RaftRole::Candidate);

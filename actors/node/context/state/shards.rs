@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use millpond_api::replicas::ReplicaStatus;
 use millpond_core::consensus::RaftRole;
 use millpond_core::id::{NodeId, ShardId};
 use millpond_core::limits;
@@ -13,7 +14,6 @@ use millpond_core::routing::ShardFamily;
 use tokio::sync::watch;
 
 use super::heads::{HeadLimits, HeadTotals};
-use super::replica_report::ReplicaReport;
 use crate::context::messages::ReplicaMessage;
 use crate::runtime::supervision::{ActorAddress, SupervisionTreeHandle};
 
@@ -25,7 +25,7 @@ pub const LEADER_POLL: Duration = Duration::from_millis(25);
 pub struct ShardStatus {
     /// The address of the local replica. It stays valid when the replica restarts.
     pub replica: ActorAddress<ReplicaMessage>,
-    pub report: ReplicaReport,
+    pub report: ReplicaStatus,
     /// The leader according to the local replica.
     raft_leader: Option<NodeId>,
     /// The peer that announced itself as leader, or that a redirect named.
@@ -35,7 +35,7 @@ pub struct ShardStatus {
 impl ShardStatus {
     fn unknown(shard: ShardId, tree: &SupervisionTreeHandle) -> Self {
         let replica = tree.register(&format!("{shard}/replica"), Some(&shard.to_string()));
-        Self { replica, report: ReplicaReport::unknown(shard), raft_leader: None, leader_hint: None }
+        Self { replica, report: ReplicaStatus::absent(shard), raft_leader: None, leader_hint: None }
     }
 
     /// Sets the reported leader: the one that the local replica knows, or else the one that peers have named.
@@ -148,12 +148,12 @@ impl ShardTable {
         Some(self.watch(shard)?.borrow().replica.clone())
     }
 
-    pub fn status(&self, shard: ShardId) -> Option<ReplicaReport> {
+    pub fn status(&self, shard: ShardId) -> Option<ReplicaStatus> {
         Some(self.watch(shard)?.borrow().report.clone())
     }
 
     /// Returns the status of every shard in id order, without the metadata group.
-    pub fn statuses(&self) -> Vec<ReplicaReport> {
+    pub fn statuses(&self) -> Vec<ReplicaStatus> {
         self.cells().map(|cell| cell.borrow().report.clone()).collect()
     }
 
@@ -163,7 +163,7 @@ impl ShardTable {
     }
 
     /// Publishes the status of a local replica, or that there is none.
-    pub fn set_status(&self, status: ReplicaReport) {
+    pub fn set_status(&self, status: ReplicaStatus) {
         let Some(cell) = self.watch(status.shard) else { return };
         let (led, leads) = (cell.borrow().report.role == RaftRole::Leader, status.role == RaftRole::Leader);
         cell.send_modify(|shard| {
@@ -182,7 +182,7 @@ impl ShardTable {
     }
 
     /// Updates a replica's status in place after it has applied an entry.
-    pub fn update_status(&self, shard: ShardId, update: impl FnOnce(&mut ReplicaReport)) {
+    pub fn update_status(&self, shard: ShardId, update: impl FnOnce(&mut ReplicaStatus)) {
         if let Some(cell) = self.watch(shard) {
             cell.send_modify(|shard| update(&mut shard.report));
         }
@@ -213,7 +213,7 @@ impl ShardTable {
         self.cells().fold(HeadTotals::default(), |heads, cell| {
             let status = &cell.borrow().report;
             let replicas = heads.replicas + u64::from(status.replica.is_some());
-            let (all, unsealed) = (limits.weighted_size(status.head()), limits.weighted_size(status.unsealed()));
+            let (all, unsealed) = limits.weighted_sizes(status);
             HeadTotals { replicas, bytes: heads.bytes + all, unsealed: heads.unsealed + unsealed, ..heads }
         })
     }

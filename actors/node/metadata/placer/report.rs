@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use millpond_api::replicas::{FollowerStatus, ReplicaPhase, ReplicaStatus};
 use millpond_api::tree::ActorState;
 use millpond_core::cluster::StoredShardCount;
 use millpond_core::consensus::RaftRole;
@@ -17,7 +18,6 @@ use millpond_core::retention::RetainedData;
 use serde::{Deserialize, Serialize};
 
 use crate::context::NodeContext;
-use crate::context::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
@@ -80,16 +80,16 @@ pub struct FollowerReport {
 impl NodeReport {
     /// Builds the current report of this node.
     pub fn of(context: &NodeContext) -> Self {
-        let statuses: Vec<ReplicaReport> = context
+        let statuses: Vec<ReplicaStatus> = context
             .state
             .shards()
             .statuses()
             .into_iter()
             .chain(context.state.shards().status(ShardId::METADATA))
             .collect();
-        let given_up = |status: &ReplicaReport| {
+        let given_up = |status: &ReplicaStatus| {
             let down = context.state.shards().replica(status.shard)?.record().state() == ActorState::Down;
-            Some((status.shard, status.replica.filter(|_| down && status.phase == LocalReplicaPhase::Down)?))
+            Some((status.shard, status.replica.filter(|_| down && status.phase == ReplicaPhase::Down)?))
         };
         let state = context.state.freshness().last_confirmation().map(|last| ClusterStateFreshness {
             applied: context.state.cluster().borrow().applied(),
@@ -135,9 +135,9 @@ impl NodeReport {
 
 impl LeaderReport {
     /// Builds the report for a Raft group, or returns `None` unless the local replica is its leader.
-    fn of(status: &ReplicaReport) -> Option<Self> {
+    fn of(status: &ReplicaStatus) -> Option<Self> {
         let leader = status.replica.filter(|_| status.role == RaftRole::Leader)?;
-        let peer = |follower: &FollowerProgress| FollowerReport {
+        let peer = |follower: &FollowerStatus| FollowerReport {
             replica: follower.replica,
             node: follower.node,
             active: follower.active,

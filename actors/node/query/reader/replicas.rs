@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use millpond_api::replicas::ReplicaStatus;
 use millpond_core::id::{NodeId, RaftIndex, ShardId};
 use millpond_core::limits;
 use millpond_core::query::QueryError;
@@ -15,7 +16,7 @@ use millpond_core::query::split::ReadOptions;
 use tokio::time::{Instant, sleep};
 
 use super::{BUSY_VIEW_TIMEOUT, READ_VIEW_TIMEOUT, ShardQueryResult, ShardReadFailure, ShardReader};
-use crate::context::state::{LEADER_POLL, ReplicaReport};
+use crate::context::state::LEADER_POLL;
 use crate::peers::links::{PeerRpcError, RpcFaultCode, RpcMethod};
 use crate::query::peer::{CancelPeerReadOnDrop, PeerReadConsistency, PeerReadId, PeerReadRequest};
 
@@ -122,7 +123,7 @@ impl ShardReader {
     /// Completes when a different node is known to lead the shard.
     async fn deposed(&self, shard: ShardId, leader: NodeId) {
         let Some(status) = self.context.state.shards().watch(shard) else { return };
-        let moved = |report: &ReplicaReport| report.leader.is_some_and(|now| now != leader);
+        let moved = |report: &ReplicaStatus| report.leader.is_some_and(|now| now != leader);
         // Waiting cannot fail, because the sender of the shard's status channel outlives all subscribers.
         let _ = status.subscribe().wait_for(|status| moved(&status.report)).await;
     }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use millpond_api::replicas::{FollowerStatus, ReplicaPhase, ReplicaStatus};
 use millpond_core::class::ErrorClass;
 use millpond_core::consensus::{
     CommittedEntry, Effect, Event, FollowerReplicationState, ProposalError, RaftFollowerStatus, ReadIndexError,
@@ -16,7 +17,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::ReplicaState;
 use crate::context::messages::ReadRefusal;
 use crate::context::messages::append::AppendOutcome;
-use crate::context::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
 use crate::runtime::supervision::ActorError;
 use crate::shards::state_machine::{ApplyResult, StateMachine};
 use crate::shards::wal_writer::WalWriterMessage;
@@ -235,10 +235,10 @@ impl ReplicaState {
         });
     }
 
-    fn status(&self) -> ReplicaReport {
-        let mut status = ReplicaReport::unknown(self.arguments.group.shard);
+    fn status(&self) -> ReplicaStatus {
+        let mut status = ReplicaStatus::absent(self.arguments.group.shard);
         status.replica = Some(self.arguments.group.id);
-        status.phase = LocalReplicaPhase::Recovering;
+        status.phase = ReplicaPhase::Recovering;
         if let Some(state_machine) = &self.state_machine {
             copy_progress(&mut status, state_machine);
             status.sealed = state_machine.sealed();
@@ -251,7 +251,7 @@ impl ReplicaState {
             status.dropped_bytes = state_machine.dropped().bytes;
         }
         let Some(core) = &self.core else { return status };
-        status.phase = LocalReplicaPhase::Serving;
+        status.phase = ReplicaPhase::Serving;
         status.role = core.role();
         status.term = core.term();
         status.leader = self.leader();
@@ -262,7 +262,7 @@ impl ReplicaState {
         status.members = core.members().clone();
         let caught_up = self.caught_up();
         let follower = |peer: RaftFollowerStatus| {
-            Some(FollowerProgress {
+            Some(FollowerStatus {
                 replica: peer.id,
                 node: self.node_of(peer.id)?,
                 learner: peer.learner,
@@ -278,7 +278,7 @@ impl ReplicaState {
 }
 
 /// Copies the state machine's progress into the status.
-fn copy_progress(status: &mut ReplicaReport, state_machine: &StateMachine) {
+fn copy_progress(status: &mut ReplicaStatus, state_machine: &StateMachine) {
     status.applied = state_machine.applied();
     status.next_offset = state_machine.next_offset();
     let (head, unsealed) = (state_machine.head(), state_machine.unsealed());

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond_api::replicas::{ReplicaPhase, ReplicaStatus};
 use millpond_core::cluster::VoterChangeGuard;
 use millpond_core::consensus::{Effect, Event, RaftFollowerStatus, RaftMessage, RecencyTracker};
 use millpond_core::consensus::{RaftReplica as Core, RaftRole, ReplicaOptions, hard_state_after_snapshot};
@@ -39,8 +40,8 @@ use self::clock::ShardClock;
 use crate::context::group_dir::GroupDirQueue;
 use crate::context::messages::append::{AppendOutcome, AppendReply};
 use crate::context::messages::{ReadRefusal, ReplicaMessage};
+use crate::context::state::NodeState;
 use crate::context::state::heads::{HeadTotals, ThrottleDecision, WriteThrottle};
-use crate::context::state::{LocalReplicaPhase, NodeState, ReplicaReport};
 use crate::context::transfers::TransferCoordinator;
 use crate::peers::links::PeerLinks;
 use crate::runtime::env::{Env, ThreadPoolKind};
@@ -200,10 +201,10 @@ impl Drop for ReplicaState {
     /// Publishes that the replica is down, so that it does not appear to be leader after a stop or a crash.
     fn drop(&mut self) {
         let ReplicaStartConfig { shard, id, .. } = self.arguments.group;
-        self.arguments.node_state.shards().set_status(ReplicaReport {
-            phase: LocalReplicaPhase::Down,
+        self.arguments.node_state.shards().set_status(ReplicaStatus {
+            phase: ReplicaPhase::Down,
             replica: Some(id),
-            ..ReplicaReport::unknown(shard)
+            ..ReplicaStatus::absent(shard)
         });
     }
 }

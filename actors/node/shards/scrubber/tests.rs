@@ -232,7 +232,7 @@ async fn a_leader_writes_a_new_snapshot_if_no_peer_has_the_damaged_one() {
     write_snapshot(&target.disk, 40, &[1_000, 8_000]);
     corrupt_snapshot(&target, 40);
     target.context.state.shards().watch(SHARD).unwrap().send_modify(|status| {
-        (status.report.role, status.report.phase) = (RaftRole::Leader, LocalReplicaPhase::Serving);
+        (status.report.role, status.report.phase) = (RaftRole::Leader, ReplicaPhase::Serving);
         status.report.applied = RaftIndex(44);
     });
     wait_for_metric(&target, "repairs_total{outcome=\"renewed\"}", 1).await;

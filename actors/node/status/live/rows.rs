@@ -2,12 +2,12 @@
 
 use millpond_api::health::NodeProblem;
 use millpond_api::moves::TransferReport;
+use millpond_api::replicas::{FollowerStatus, ReplicaPhase, ReplicaStatus};
 use millpond_api::status::{DiskUsage, StorageSummary};
 use millpond_core::consensus::RaftRole;
 use millpond_core::id::NodeId;
 use serde::Serialize;
 
-use crate::context::state::{FollowerProgress, LocalReplicaPhase, ReplicaReport};
 use crate::maintenance::StorageHandle;
 
 /// Node-wide status, sent in full with every update.
@@ -41,7 +41,7 @@ impl<'s> LiveNodeStatus<'s> {
 
 #[derive(Debug, Hash, Serialize)]
 pub(super) struct ReplicaRow {
-    phase: LocalReplicaPhase,
+    phase: ReplicaPhase,
     leads: bool,
     term: u64,
     segment_bytes: u64,
@@ -62,14 +62,14 @@ struct FollowerRow {
 
 impl ReplicaRow {
     /// Returns `None` if this node has no replica of the shard.
-    pub(super) fn of(status: &ReplicaReport) -> Option<Self> {
-        let follower = |follower: &FollowerProgress| FollowerRow {
+    pub(super) fn of(status: &ReplicaStatus) -> Option<Self> {
+        let follower = |follower: &FollowerStatus| FollowerRow {
             node: follower.node,
             active: follower.active,
             caught_up: follower.caught_up && !follower.needs_snapshot,
             lag: status.committed.0.saturating_sub(follower.matched.0),
         };
-        (status.phase != LocalReplicaPhase::Absent).then(|| Self {
+        (status.phase != ReplicaPhase::Absent).then(|| Self {
             phase: status.phase,
             leads: status.role == RaftRole::Leader,
             term: status.term.0,
