@@ -25,7 +25,7 @@ pub mod recovery;
 
 pub use millpond_base::{
     access, class, compaction, deletion, entry, id, label, level, limits, matcher, memory, mutant, record, retention,
-    routing, time, units, versioned,
+    routing, text, time, units, versioned,
 };
 pub use millpond_block as block;
 pub use millpond_cluster as cluster;

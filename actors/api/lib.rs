@@ -16,3 +16,4 @@ pub mod rules;
 pub mod shards;
 pub mod status;
 pub mod tree;
+pub mod url;

@@ -57,7 +57,7 @@ pub struct BackupRuleGroup {
 /// A token in a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupToken {
-    #[serde(with = "hex")]
+    #[serde(with = "crate::access::token_hash_hex")]
     pub sha256: TokenHash,
     #[serde(flatten)]
     pub token: Token,
@@ -128,26 +128,5 @@ impl BackupAccess {
             }
         }
         plan
-    }
-}
-
-/// Serializes a hash as 64 hexadecimal digits.
-mod hex {
-    use serde::de::{Deserialize, Deserializer, Error};
-    use serde::ser::Serializer;
-
-    use crate::access::TokenHash;
-
-    pub(super) fn serialize<S: Serializer>(hash: &TokenHash, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&hash.0.map(|byte| format!("{byte:02x}")).concat())
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<TokenHash, D::Error> {
-        let text = String::deserialize(from)?;
-        let digit = |digit: &u8| char::from(*digit).to_digit(16);
-        let byte = |pair: &[u8]| u8::try_from(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?).ok();
-        let bytes: Option<Vec<u8>> = text.as_bytes().chunks(2).map(byte).collect();
-        let hash = bytes.and_then(|bytes| bytes.try_into().ok()).map(TokenHash);
-        hash.ok_or_else(|| D::Error::custom("expected 64 hexadecimal digits"))
     }
 }

@@ -4,6 +4,7 @@
 //! Hidden ──grace period──► Erasing ──no replica has the records──► Purging ──no log, cache or object has them──► Done
 //! ```
 
+use crate::time::nanos;
 use serde::{Deserialize, Serialize};
 
 use crate::id::RaftIndex;
@@ -12,7 +13,7 @@ use crate::matcher::Matcher;
 
 /// Returns the newest timestamp that a stored record can have. A request without an end covers it, because senders' clocks may be ahead.
 pub fn newest_timestamp(now: i64) -> i64 {
-    now.saturating_add(i64::try_from(TIMESTAMP_AHEAD_MAX.as_nanos()).unwrap_or(i64::MAX))
+    now.saturating_add(nanos(TIMESTAMP_AHEAD_MAX))
 }
 
 /// The records that a request deletes. It often quotes the secret to be deleted, so it is not kept longer than they are.

@@ -34,6 +34,7 @@ pub mod mutant;
 pub mod record;
 pub mod retention;
 pub mod routing;
+pub mod text;
 pub mod time;
 pub mod units;
 pub mod versioned;

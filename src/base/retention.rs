@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use crate::time::nanos;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -72,8 +73,8 @@ pub struct WatchedClock {
 }
 
 impl WatchedClock {
-    const INTERVAL: i64 = limits::CLOCK_RECORD_INTERVAL.as_nanos() as i64;
-    const STEP_MAX: i64 = limits::CLOCK_STEP_MAX.as_nanos() as i64;
+    const INTERVAL: i64 = nanos(limits::CLOCK_RECORD_INTERVAL);
+    const STEP_MAX: i64 = nanos(limits::CLOCK_STEP_MAX);
 
     fn steady(seen: i64) -> Self {
         Self { seen, skipped: 0, since: 0 }
@@ -257,7 +258,7 @@ pub fn shared_limit<'s>(budget: u64, segments: impl Iterator<Item = &'s SegmentM
 }
 
 fn before(now: i64, age: Duration) -> i64 {
-    now.saturating_sub(i64::try_from(age.as_nanos()).unwrap_or(i64::MAX))
+    now.saturating_sub(nanos(age))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ mod parsed;
 mod zone;
 
 use std::fmt::Display;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
@@ -18,6 +19,11 @@ pub use zone::DefaultTimeZone;
 const NANOS: i64 = 1_000_000_000;
 const DAY: i64 = 86_400;
 const EPOCH: Date = Date::constant(1970, 1, 1);
+
+/// Converts a duration to nanoseconds, the unit of timestamps. It saturates after 292 years.
+pub const fn nanos(duration: Duration) -> i64 {
+    if duration.as_nanos() > i64::MAX as u128 { i64::MAX } else { duration.as_nanos() as i64 }
+}
 
 /// Parses an RFC 3339 timestamp, such as `2026-11-19T00:00:00.000000001+01:00`, into nanoseconds since the Unix epoch.
 ///

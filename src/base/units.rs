@@ -70,6 +70,11 @@ pub fn parse_size(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(factor(&SIZE_UNITS, unit)?)
 }
 
+/// Like [`parse_size`], with the error for a command-line argument.
+pub fn bytes_argument(text: &str) -> Result<u64, String> {
+    parse_size(text).ok_or_else(|| format!("`{text}` is not {SIZE_SYNTAX}"))
+}
+
 fn factor(units: &[(&str, u64)], unit: &str) -> Option<u64> {
     let unit = unit.trim();
     units.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit)).map(|(_, factor)| *factor)

@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 
 use millpond_base::label::Labels;
 use millpond_base::limits;
+use millpond_base::time::nanos;
 use serde::{Deserialize, Serialize};
 
+use crate::LabelMap;
 use crate::matches::MatchedRecords;
 use crate::rule::{External, Rule, Sample};
-use crate::{LabelMap, nanos};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Alert {

@@ -41,7 +41,7 @@ impl Backtest {
     pub fn new(rule: &Rule, start: i64, end: i64, listed_max: usize) -> Result<Self, String> {
         let (schedule, max) = (rule.schedule, limits::BACKTEST_EVALUATIONS_MAX);
         // Evaluations add and subtract a rule's durations, which must not overflow.
-        if !(0..=i64::MAX - 4 * crate::nanos(limits::RULE_DURATION_MAX)).contains(&end)
+        if !(0..=i64::MAX - 4 * millpond_base::time::nanos(limits::RULE_DURATION_MAX)).contains(&end)
             || end.checked_sub(start).is_none()
         {
             return Err("the range of a backtest is too far from the present".to_owned());

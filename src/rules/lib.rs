@@ -24,14 +24,8 @@ mod tests;
 mod yaml;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 pub type LabelMap = BTreeMap<String, String>;
-
-/// Converts a duration to nanoseconds.
-pub fn nanos(duration: Duration) -> i64 {
-    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
-}
 
 /// Shortens a text to at most `max` bytes, and marks the cut with an ellipsis.
 pub fn shortened(text: &str, max: usize) -> String {

@@ -8,13 +8,13 @@ use std::fmt::Write as _;
 use millpond_base::access::SINGLE_TENANT;
 use millpond_base::label::Labels;
 use millpond_base::limits;
-use millpond_base::time::to_rfc3339;
+use millpond_base::time::{nanos, to_rfc3339};
 use serde_json::{Value, json};
 
 use crate::alerts::{Alert, fingerprint};
 use crate::message::{AlertStatus, ReceiverKind};
 use crate::rule::{ALERT_NAME_LABEL, External, Rule, RuleIdentity};
-use crate::{LabelMap, nanos, shortened};
+use crate::{LabelMap, shortened};
 
 /// The label that keeps the alerts of different tenants apart at a shared receiver. A rule cannot set it.
 pub const TENANT_LABEL: &str = "millpond_tenant";

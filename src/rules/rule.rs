@@ -7,7 +7,7 @@ use std::sync::Arc;
 use millpond_base::label::{Labels, SERVICE_LABEL, label_name};
 use millpond_base::limits;
 use millpond_base::matcher::{LabelMatchOp, Matcher};
-use millpond_base::time::to_rfc3339;
+use millpond_base::time::{nanos, to_rfc3339};
 use millpond_query::ast::{LabelFilter, LogExpr, LogQlExpr, MetricExpr, PipelineStage, RangeOp};
 use millpond_query::merge::ResultData;
 use millpond_query::plan::{self, EvalPoints, LogQuery, MetricQuery, Query, SortDirection};
@@ -20,7 +20,7 @@ use crate::records::SAMPLES_SERVICE;
 use crate::schedule::Schedule;
 use crate::spec::RuleSpec;
 use crate::stored::{RuleOrigin, StoredGroup};
-use crate::{LabelMap, nanos, shortened};
+use crate::{LabelMap, shortened};
 
 pub const ALERT_NAME_LABEL: &str = "alertname";
 

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use millpond_base::limits;
+use millpond_base::time::nanos;
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::nanos;
 
 const MILLISECOND: i64 = 1_000_000;
 

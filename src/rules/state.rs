@@ -6,12 +6,13 @@
 use std::collections::BTreeSet;
 
 use millpond_base::limits;
+use millpond_base::time::nanos;
 use millpond_cluster::CatalogueValue;
 use serde::{Deserialize, Serialize};
 
 use crate::alerts::{Alert, Transition};
 use crate::rule::RuleIdentity;
-use crate::{nanos, stored};
+use crate::stored;
 
 /// Where a notification goes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

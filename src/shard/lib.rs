@@ -500,11 +500,6 @@ impl Shard {
         self.head.unsealed_since()
     }
 
-    /// Returns the age of the oldest unsealed batch in milliseconds, as of the last applied command, or 0 if there is none.
-    pub fn head_age(&self) -> u64 {
-        self.unsealed_since().map_or(0, |since| self.time.saturating_sub(since))
-    }
-
     /// Returns the memory use of the idempotency keys, in bytes.
     pub fn keys_memory(&self) -> u64 {
         self.keys.memory()

@@ -10,6 +10,7 @@ use millpond_base::compaction::CompactionPolicy;
 use millpond_base::entry::{SegmentMeta, TierEntry, is_recovery_gap};
 use millpond_base::id::{Offset, Term};
 use millpond_base::limits::{STORED_TIME_AHEAD_MAX, TIER_SETTLE_MAX};
+use millpond_base::time::nanos;
 
 use super::Shard;
 
@@ -77,7 +78,7 @@ impl TierPolicy {
 
     /// Returns true if a bundle or segment is old enough. One that a wrong clock has dated must not hold back those behind it.
     pub fn is_due(&self, span: &SegmentMeta) -> bool {
-        let is_misdated = span.max_timestamp.saturating_sub(self.now) > STORED_TIME_AHEAD_MAX.as_nanos() as i64;
+        let is_misdated = span.max_timestamp.saturating_sub(self.now) > nanos(STORED_TIME_AHEAD_MAX);
         self.is_disk_filling || is_misdated || self.is_older_than(span, self.after)
     }
 

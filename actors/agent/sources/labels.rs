@@ -4,6 +4,7 @@ use std::path::Path;
 
 use millpond_base::limits::{LABEL_VALUE_BYTES_MAX, LABELS_MAX};
 use millpond_base::record::SharedText;
+use millpond_base::text::selector;
 use millpond_decode::normalize::{RawRecord, RecordNormalizer, TextPairs};
 use serde::Deserialize;
 
@@ -107,27 +108,6 @@ impl Labeller {
 
 fn pairs(labels: &[(String, String)]) -> impl Iterator<Item = (&str, &str)> {
     labels.iter().map(|(name, value)| (name.as_str(), value.as_str()))
-}
-
-/// Formats labels as a LogQL selector. If a name is repeated, the first value wins.
-fn selector<'l>(labels: impl Iterator<Item = (&'l str, &'l str)>) -> String {
-    let (mut seen, mut text) = (Vec::new(), String::from("{"));
-    for (name, value) in labels {
-        if seen.contains(&name) {
-            continue;
-        }
-        text.extend([if seen.is_empty() { "" } else { "," }, name, "=\""]);
-        for character in value.chars() {
-            match character {
-                '\\' | '"' => text.extend(['\\', character]),
-                '\n' => text.push_str("\\n"),
-                other => text.push(other),
-            }
-        }
-        text.push('"');
-        seen.push(name);
-    }
-    text + "}"
 }
 
 /// Reads a container's name from the configuration that Docker keeps beside its log.

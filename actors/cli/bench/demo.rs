@@ -24,6 +24,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_agent::input::{self, InputLogLine, LineGenerator};
 use millpond_client::http::Client;
+use millpond_core::text::human_bytes;
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec, wait_ready};
 use millpond_testbed::observe::{self, ApiLogRecord, ClusterReadError, ReadSource, ShardView};
 use tokio::task::JoinSet;
@@ -31,7 +32,6 @@ use tokio::time::{Instant, sleep};
 
 use super::replication_status::{ReplicationHealth, ReplicationRecoveryTimes, wait_until_replicated};
 use super::traffic::{LoadProfile, ReadBackResult, WriteLoadGenerator};
-use crate::commands::human_bytes;
 
 /// Timeout for a node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args as ClapArgs;
 use millpond_core::limits;
+use millpond_core::units::bytes_argument;
 use millpond_testbed::local::wait_ready;
 use tokio::time::{Instant, sleep};
 
@@ -14,7 +15,6 @@ use super::filled::{ClusterFillSpec, FilledCluster, RETRY_TIMEOUT};
 use super::settle::NodeDataSize;
 use super::traffic::LoadProfile;
 use super::{BenchReport, CommonBenchArgs, READY_TIMEOUT, quantile};
-use crate::commands::bytes_argument;
 
 const NODE: u64 = 1;
 /// Bytes of lines per 100 bytes of WAL. Random base64 compresses to three quarters of its size.

@@ -11,8 +11,11 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
+use millpond_actors::runtime::host::system::now;
 use millpond_agent::input::InputLogLine;
 use millpond_client::http::{self, Client, PushStreamEncoder, RetryingPushClient};
+use millpond_core::text::{pluralize, selector};
+use millpond_core::units::bytes_argument;
 use millpond_testbed::encoders::IngestWireFormat;
 use millpond_testbed::local::LocalCluster;
 use tokio::sync::mpsc;
@@ -25,7 +28,6 @@ use super::{
     ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, MEMORY_MAX_MB, ScratchDir, amplification, lines, quantile,
     start_secured,
 };
-use crate::commands::{bytes_argument, now, pluralize, selector};
 
 /// Uncompressed bytes of lines per push.
 pub(super) const PUSH_BYTES: usize = 1 << 20;

@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
+use millpond_actors::runtime::host::system::now;
 use millpond_agent::input::InputLogLine;
 use millpond_client::http::{self, PushStreamEncoder};
+use millpond_core::text::selector;
 
 use super::blocks::{CompressedSizes, ZstdSize};
 use super::clients::{CheckedQuery, QueryAndPushLoad};
@@ -24,7 +26,6 @@ use super::query_runner::MINUTE;
 use super::reference::{COMMON_WORD, GrepBaselineTimes, GrepBaselineTool, PlainTextDataSet, SUBSTRING};
 use super::search_terms::{ExpectedSearches, SearchKind, SearchTerm};
 use super::{BenchReport, CommonBenchArgs, ScratchDir, amplification, json_styles, lines, search};
-use crate::commands::{now, selector};
 
 /// Maximum number of input lines to use as templates.
 pub(super) const TEMPLATES_MAX: usize = 24_000;

@@ -8,8 +8,10 @@ use clap::Args as ClapArgs;
 use hyper::Method;
 use millpond_agent::input::{self, InputLogLine, LineGenerator};
 use millpond_api::pipelines::PIPELINE_PATH;
+use millpond_api::url::url_query;
 use millpond_client::http::Client;
 use millpond_core::id::ShardId;
+use millpond_core::units::bytes_argument;
 use millpond_testbed::observe;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -17,7 +19,6 @@ use tokio::time::{Instant, sleep};
 use super::ingest::{EncodedPush, bar, load, prepare};
 use super::settle::{NodeDataSize, wait_until_idle};
 use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, GENERATED_LINES, READY_TIMEOUT, ScratchDir, start_with};
-use crate::commands::{bytes_argument, url_query};
 
 /// Target for the ingest CPU time with a pipeline, as a multiple of that without one.
 const COST_RATIO_MAX: f64 = 1.4;

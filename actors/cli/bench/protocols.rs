@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_actors::runtime::host::system::now;
 use millpond_agent::input::InputLogLine;
 use millpond_client::http::Client;
 use millpond_core::config::ListenerProtocol;
@@ -17,7 +18,6 @@ use millpond_testbed::ports::IngestAddresses;
 use super::ingest::{Args, PUSH_BYTES, bar};
 use super::settle::{NodeDataSize, wait_until_idle};
 use super::{ATTEMPT_TIMEOUT, BenchReport, READY_TIMEOUT, ScratchDir, lines};
-use crate::commands::now;
 
 /// Target for a protocol's CPU time, as a multiple of Loki's push.
 pub(super) const COST_RATIO_MAX: f64 = 1.3;
@@ -84,8 +84,11 @@ pub(super) async fn run(args: &Args, chosen: &[IngestWireFormat]) -> Result<Benc
     let (lines, what) = lines(&args.common)?;
     let requests = requests(&lines, args.bytes);
     let (records, gb) = (requests.iter().map(Vec::len).sum::<usize>(), (requests.len() * PUSH_BYTES) as f64 / 1e9);
-    let title =
-        format!("Ingest by protocol: {}, {} writers", crate::commands::pluralize(args.nodes, "nodes"), args.writers);
+    let title = format!(
+        "Ingest by protocol: {}, {} writers",
+        millpond_core::text::pluralize(args.nodes, "nodes"),
+        args.writers
+    );
     let mut report =
         BenchReport::new(title, format!("{what}, repeated to {records} records in {} requests", requests.len()));
     let chosen = if chosen.is_empty() { &IngestWireFormat::all()[1..] } else { chosen };

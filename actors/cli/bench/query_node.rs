@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use millpond_actors::runtime::host::system::now;
 use millpond_client::http::Client;
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec, wait_ready};
 use serde_json::Value;
@@ -21,7 +22,6 @@ use super::queries::{BenchQuery, ExpectedResult, check};
 use super::query_runner::{MINUTE, QueryRunner};
 use super::settle::wait_until_settled;
 use super::{BenchReport, MEMORY_MAX_MB, READY_TIMEOUT, ScratchDir, amplification};
-use crate::commands::now;
 
 /// The HTTP timeout for a query. Longer than the node's own query timeout.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(65);

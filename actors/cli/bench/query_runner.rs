@@ -5,14 +5,15 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use hyper::Method;
+use millpond_api::url::url_query;
 use millpond_client::http::Client;
+use millpond_core::text::human_bytes;
 use millpond_testbed::local::LocalNode;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use super::quantile;
 use super::queries::{BenchQuery, LIMIT, check};
-use crate::commands::{human_bytes, url_query};
 
 /// Number of warm runs per query, after one warm-up. Slow queries run fewer times, but at least `RUNS_MIN`.
 const RUNS: usize = 9;

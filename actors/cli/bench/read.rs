@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bytes::Bytes;
 use clap::Args as ClapArgs;
+use millpond_actors::runtime::host::system::now;
 use millpond_agent::input::{self, InputLogLine, LineGenerator, READ_BUFFER_BYTES};
 use serde_json::json;
 
 use super::report::BenchMeasurement;
 use super::{BenchReport, GENERATED_LINES};
-use crate::commands::now;
 
 /// The number of times the input is parsed. The fastest time is reported.
 const PASSES: usize = 5;

@@ -12,13 +12,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
+use millpond_core::units::bytes_argument;
 use tokio::time::{Instant, sleep};
 
 use super::filled::{ClusterFillSpec, FilledCluster, RETRY_TIMEOUT};
 use super::replication_status::{ReplicationRecoveryTimes, wait_until_replicated};
 use super::traffic::LoadProfile;
 use super::{BenchReport, CommonBenchArgs, quantile};
-use crate::commands::bytes_argument;
 
 /// The node to kill.
 const LOST: u64 = 4;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args as ClapArgs;
+use millpond_actors::runtime::host::system::now;
 use millpond_client::http::Client;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -15,7 +16,6 @@ use tokio::time::{Instant, sleep};
 
 use super::wire::{RawHttpClient, serve_no_op};
 use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, quantile, start_with};
-use crate::commands::now;
 
 /// Target for stored requests per second.
 const RATE_MIN: f64 = 30_000.0;

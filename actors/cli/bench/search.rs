@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use hyper::StatusCode;
+use millpond_api::url::url_query;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -16,7 +17,6 @@ use super::queries::{BenchQuery, ExpectedResult, LIMIT, check};
 use super::query_node::QueryNode;
 use super::query_runner::{MINUTE, QueryRunner};
 use super::search_terms::{ExpectedSearches, SearchKind, SearchTerm};
-use crate::commands::url_query;
 
 /// Target latency of a word search, as a multiple of that of `|=`.
 const WORD_RATIO_MAX: f64 = 2.0;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
+use millpond_actors::runtime::host::system::now;
 use millpond_client::http::{self, Client, PushStreamEncoder};
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec, wait_ready};
 use tokio::time::timeout_at;
@@ -21,7 +22,6 @@ use super::queries::{BenchQuery, ExpectedResult};
 use super::query_runner::QueryRunner;
 use super::settle::{NodeDataSize, wait_until_idle};
 use super::{BenchReport, CommonBenchArgs, MEMORY_MAX_MB, READY_TIMEOUT, ScratchDir, quantile};
-use crate::commands::now;
 
 /// More shards than the default, because a shard is compacted once it has 125 segments.
 const SHARDS: u32 = 64;
@@ -57,7 +57,7 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=6_000))]
     segments: u64,
     /// Bytes of lines to push at full speed in the last phase
-    #[arg(long, default_value = "128MB", value_parser = crate::commands::bytes_argument)]
+    #[arg(long, default_value = "128MB", value_parser = millpond_core::units::bytes_argument)]
     bytes: u64,
     /// Time limit for the whole benchmark
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]

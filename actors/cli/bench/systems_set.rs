@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::fmt::Write as _;
 
 use anyhow::{Context as _, Result, bail};
+use millpond_core::text::selector;
 
 use super::generated_set::{GeneratedRecord, GeneratedSet, ScanComparedQuery};
 use super::queries::{BenchQuery, ExpectedResult, LAST_RATIO_MAX, LIMIT, LatencyTarget, SUBSTRING_RATIO_MAX};
 use super::random::{Random, USER_AGENTS};
 use super::reference::{COMMON_WORD, SUBSTRING};
 use super::search_terms::SearchTerm;
-use crate::commands::selector;
 
 const TEMPLATES: &str = include_str!("systems.txt");
 const HOSTS_PER_SYSTEM: usize = 8;

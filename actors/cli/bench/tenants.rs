@@ -36,7 +36,7 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 16)]
     tenants: usize,
     /// Rate limit of the noisy tenant, in bytes per second; it sends ten times this
-    #[arg(long, value_name = "BYTES", default_value = "500kB", value_parser = crate::commands::bytes_argument)]
+    #[arg(long, value_name = "BYTES", default_value = "500kB", value_parser = millpond_core::units::bytes_argument)]
     rate: u64,
     /// Duration of each phase: without and with the noisy tenant
     #[arg(long, default_value_t = 10)]

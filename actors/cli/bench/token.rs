@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Args as ClapArgs;
+use millpond_actors::runtime::host::system::now;
 use millpond_actors::security::secrets;
 use millpond_core::access::{AccessGrant, Role, Token, TokensAndTenantLimits};
 
 use super::BenchReport;
-use crate::commands::now;
 
 /// Target time to verify one token, in microseconds.
 const CHECK_MICROS_MAX: f64 = 5.0;

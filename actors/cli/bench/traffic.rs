@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
+use millpond_actors::runtime::host::system::now;
 use millpond_agent::input::InputLogLine;
 use millpond_client::http::{self, Client, PushAck, PushStreamEncoder, RetryingPushClient};
+use millpond_core::text::selector;
 use millpond_testbed::observe::ApiLogRecord;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
-
-use crate::commands::{now, selector};
 
 /// Prefix of the sequence number at the end of each line.
 const TAG: &str = " demo_seq=";

@@ -15,9 +15,9 @@ use millpond_agent::input::LineGenerator;
 use millpond_core::entry::{RaftEntry, RaftEntryKind, RaftPosition};
 use millpond_core::id::{RaftIndex, ReplicaId, ShardId, Term};
 use millpond_core::storage::wal::{RaftLogOp, Wal, WalOptions};
+use millpond_core::units::bytes_argument;
 
 use super::{BenchReport, CommonBenchArgs, ScratchDir, quantile};
-use crate::commands::bytes_argument;
 
 /// Payload bytes per group commit.
 const GROUP_BYTES: u64 = 4 << 20;

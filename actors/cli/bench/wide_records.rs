@@ -3,7 +3,7 @@
 use std::fmt::{Display, Write as _};
 
 use super::random::{Random, USER_AGENTS};
-use crate::commands::selector;
+use millpond_core::text::selector;
 
 pub(super) const USERS: usize = 50_000;
 /// The resources of the API. Each has a service of the same name, and two routes.

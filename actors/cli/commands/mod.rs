@@ -12,6 +12,11 @@ pub(crate) mod security;
 pub(crate) mod serve;
 pub(crate) mod storage;
 
+pub(crate) use millpond_actors::runtime::host::system::now;
+pub(crate) use millpond_api::url::{percent_encode, url_query};
+pub(crate) use millpond_core::text::{human_bytes, pluralize, selector};
+pub(crate) use millpond_core::units::bytes_argument;
+
 pub(crate) use crate::cluster::credentials::{CredentialsArgs, TenantScopedNodesArgs};
 pub(crate) use crate::cluster::query::is_closed_pipe;
 
@@ -20,14 +25,12 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::Args;
 use hyper::Uri;
 use millpond_client::credentials::Credentials;
 use millpond_client::http::{Client, ClientError};
-use millpond_core::units::{SIZE_SYNTAX, parse_size};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 
 use crate::cluster::{ClusterClient, Request};
@@ -159,12 +162,6 @@ pub(crate) fn format_error_chain(error: &anyhow::Error) -> String {
     message
 }
 
-/// Returns the current time in nanoseconds since the Unix epoch.
-pub(crate) fn now() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
-}
-
 /// Parses a `name=value` argument.
 pub(crate) fn label_argument(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or_else(|| format!("`{text}` is not NAME=VALUE"))?;
@@ -174,63 +171,12 @@ pub(crate) fn label_argument(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// Parses a size such as `512KiB`, `64MB`, `1GB` or `1000000`.
-pub(crate) fn bytes_argument(text: &str) -> Result<u64, String> {
-    parse_size(text).ok_or_else(|| format!("`{text}` is not {SIZE_SYNTAX}"))
-}
-
-/// Formats labels as a LogQL selector, e.g. `{a="b",c="d"}`. If a name is repeated, the first value wins.
-pub(crate) fn selector<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
-    let mut seen: Vec<&str> = Vec::new();
-    let mut text = String::from("{");
-    for (name, value) in labels {
-        if seen.contains(&name) {
-            continue;
-        }
-        let comma = if seen.is_empty() { "" } else { "," };
-        let value = value.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n");
-        let _ = write!(text, "{comma}{name}=\"{value}\"");
-        seen.push(name);
-    }
-    text.push('}');
-    text
-}
-
-/// Builds a percent-encoded query string, including the leading `?`.
-pub(crate) fn url_query(pairs: &[(&str, &str)]) -> String {
-    let mut text = String::new();
-    for (name, value) in pairs {
-        text.push(if text.is_empty() { '?' } else { '&' });
-        let _ = write!(text, "{name}={}", percent_encode(value));
-    }
-    text
-}
-
-/// Encodes a value for a query string or a path segment.
-fn percent_encode(value: &str) -> String {
-    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-    utf8_percent_encode(value, RESERVED).to_string()
-}
-
 /// Returns the default directory for checkpoints: systemd's state directory if set, otherwise one under the user's.
 fn state_dir() -> PathBuf {
     let of = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let home = || Some(of("HOME")?.join(".local/state"));
     let dir = of("STATE_DIRECTORY").or_else(|| Some(of("XDG_STATE_HOME").or_else(home)?.join("millpond")));
     dir.unwrap_or_else(|| PathBuf::from("/var/tmp/millpond"))
-}
-
-/// Formats a count with a singular or plural noun, e.g. `1 block` or `3 blocks`.
-pub(crate) fn pluralize(count: u64, many: &str) -> String {
-    let one = if many == "batches" { "batch" } else { many.strip_suffix('s').unwrap_or(many) };
-    format!("{count} {}", if count == 1 { one } else { many })
-}
-
-/// Formats a size in decimal units, e.g. `1.25 GB`.
-pub(crate) fn human_bytes(bytes: u64) -> String {
-    let units = [("GB", 1e9), ("MB", 1e6), ("kB", 1e3)];
-    let found = units.into_iter().find(|(_, size)| bytes as f64 >= *size);
-    found.map_or_else(|| format!("{bytes} B"), |(unit, size)| format!("{:.2} {unit}", bytes as f64 / size))
 }
 
 /// Returns true for control, line separator and bidirectional formatting characters, which can make a terminal display misleading text.
@@ -330,24 +276,6 @@ mod tests {
         assert!(bytes_argument("many").is_err() && bytes_argument("99999999999GB").is_err());
         assert_eq!(label_argument("a=b=c"), Ok(("a".into(), "b=c".into())));
         assert!(label_argument("a").is_err() && label_argument("a=").is_err());
-    }
-
-    #[test]
-    fn a_selector_escapes_quotes_backslashes_and_newlines() {
-        assert_eq!(selector([("a", "x\"\\\n"), ("b", "ü"), ("a", "no")]), r#"{a="x\"\\\n",b="ü"}"#);
-    }
-
-    #[test]
-    fn a_query_string_percent_encodes_reserved_characters() {
-        assert_eq!(url_query(&[("query", r#"{a="b c"}"#), ("limit", "5")]), "?query=%7Ba%3D%22b%20c%22%7D&limit=5");
-    }
-
-    #[test]
-    fn a_path_segment_is_percent_encoded() {
-        assert_eq!(percent_encode("service_name"), "service_name");
-        assert_eq!(percent_encode("a/b?="), "a%2Fb%3F%3D");
-        assert_eq!(percent_encode("shard-3/replica"), "shard-3%2Freplica");
-        assert_eq!(percent_encode("a b?#é"), "a%20b%3F%23%C3%A9");
     }
 
     #[test]

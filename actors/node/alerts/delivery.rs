@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use millpond_core::config::ReceiverSettings;
 use millpond_core::rules::message::{AlertStatus, Message, ReceiverKind};
-use millpond_core::rules::nanos;
 use millpond_core::rules::payload::{Payload, SampleLines};
 use millpond_core::rules::records::history_body;
 use millpond_core::rules::state::{Destination, RuleState};
+use millpond_core::time::nanos;
 use millpond_core::{limits, mutant};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};

@@ -13,13 +13,12 @@ use millpond_core::query::ast::LogExpr;
 use millpond_core::query::merge::{ResultData, ResultRecord};
 use millpond_core::query::plan::{LogQuery, Query, SortDirection};
 use millpond_core::rules::alerts::{Alert, value_text};
-use millpond_core::rules::nanos;
 use millpond_core::rules::payload::NO_TIME;
 use millpond_core::rules::records::HistoryEntry;
 use millpond_core::rules::rule::{External, Rule};
 use millpond_core::rules::state::{Destination, RuleState};
 use millpond_core::rules::stored::is_visible;
-use millpond_core::time::to_rfc3339;
+use millpond_core::time::{nanos, to_rfc3339};
 
 use super::groups::{GroupError, GroupVisibility};
 use super::status::{RuleStatus, RuleStatuses};

@@ -7,7 +7,7 @@ use millpond_core::id::{ClusterVersion, ShardId};
 use millpond_core::limits;
 use millpond_core::retention::{AcceptedRetention, RetentionLimits};
 use millpond_core::storage::segment_list::ListEntry;
-use millpond_core::time::to_rfc3339;
+use millpond_core::time::{nanos, to_rfc3339};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -116,6 +116,6 @@ impl NodeContext {
 }
 
 fn end_of_wait(settings: &RetentionSettings, since: i64) -> String {
-    let delay = i64::try_from(settings.removal_delay().as_nanos()).unwrap_or(i64::MAX);
+    let delay = nanos(settings.removal_delay());
     format!("{:.0}", to_rfc3339(since.saturating_add(delay)))
 }

@@ -14,12 +14,13 @@ use millpond_core::limits;
 use millpond_core::matcher::Matcher;
 use millpond_core::query::QueryError;
 use millpond_core::query::deletion::Deletion;
+use millpond_core::time::nanos;
 use tokio::time::{sleep, timeout};
 
 use crate::backup::deletes::DeleteSaver;
 use crate::context::state::LEADER_POLL;
+use crate::maintenance::StorageHandle;
 use crate::maintenance::control::fence_all;
-use crate::maintenance::{StorageHandle, nanoseconds};
 use crate::metadata::catalogue::change_catalogue;
 
 /// What a client asks to delete. The caller has authorized it.
@@ -114,7 +115,7 @@ impl StorageHandle {
     /// Returns the end of the grace period and the deadline.
     pub(crate) fn times_from(&self, now: i64) -> (i64, i64) {
         let settings = self.context.config().cluster.deletes;
-        (now.saturating_add(nanoseconds(settings.grace.0)), now.saturating_add(nanoseconds(settings.deadline.0)))
+        (now.saturating_add(nanos(settings.grace.0)), now.saturating_add(nanos(settings.deadline.0)))
     }
 
     async fn add(&self, id: &str, request: &DeleteRequest) -> Result<(), DeleteError> {

@@ -15,9 +15,10 @@ use millpond_core::query::ShardView;
 use millpond_core::query::deletion::Deletion;
 use millpond_core::retention::{AcceptedRetention, RetentionRule};
 use millpond_core::storage::segment_list::ListEntry;
+use millpond_core::time::nanos;
 use serde::{Deserialize, Serialize};
 
-use crate::maintenance::{StorageHandle, nanoseconds};
+use crate::maintenance::StorageHandle;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue};
 
 /// The record of a rule, whose name is the rule's fingerprint.
@@ -67,7 +68,7 @@ pub(crate) fn changes(
     let mut new = wanted(config, cluster);
     let recorded = cluster.catalogue().all::<RuleRecord>()?;
     // A rule that a wrong clock has dated is recorded again.
-    let latest = now.saturating_add(nanoseconds(limits::STORED_TIME_AHEAD_MAX));
+    let latest = now.saturating_add(nanos(limits::STORED_TIME_AHEAD_MAX));
     let outdated = recorded.iter().filter(|record| record.value.since > latest || new.remove(&record.name).is_none());
     let mut commands: Vec<_> = outdated.map(|record| record.remove()).collect();
     commands.extend(new.keys().map(|name| ClusterCommand::create_object(name, &RuleRecord { since: now })));
@@ -122,7 +123,7 @@ impl FreeingRule {
         if let Some(from) = self.from {
             return (from <= now).then_some(Offset(0));
         }
-        let soon = self.rule.cutoff(now).saturating_add(nanoseconds(self.rule.age / limits::RETAINED_SEGMENTS_MIN));
+        let soon = self.rule.cutoff(now).saturating_add(nanos(self.rule.age / limits::RETAINED_SEGMENTS_MIN));
         let mut retained = view.segments.iter().map(ListEntry::meta).filter(|meta| meta.to >= view.first);
         retained.find(|meta| meta.max_timestamp > soon).map(|meta| meta.from)
     }
@@ -133,7 +134,7 @@ pub(super) fn freeing(config: &Config, cluster: &ClusterState) -> Vec<FreeingRul
     let (settings, catalogue) = (&config.cluster.retention, cluster.catalogue());
     let compile = |(name, rule): (String, RetentionRule)| {
         let since = catalogue.get::<RuleRecord>(&name).ok()??.value.since;
-        FreeingRule::new(rule, Some(since.saturating_add(nanoseconds(settings.removal_delay()))))
+        FreeingRule::new(rule, Some(since.saturating_add(nanos(settings.removal_delay()))))
     };
     let accepted = catalogue.get::<AcceptedRetention>(AcceptedRetention::NAME).ok().flatten();
     let age = accepted.and_then(|accepted| accepted.value.in_force.loosest(settings.limits()).age);

@@ -40,6 +40,7 @@ use millpond_core::routing::{
     record_cost, split, split_for_shard,
 };
 use millpond_core::shard::{Command, SubBatch, SubBatchSequence};
+use millpond_core::time::nanos;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::context::memory::MemoryReservation;
@@ -318,7 +319,7 @@ pub fn prepare(
         is_keyed_by_body,
         ..EncodedIngestRequest::new(reservation, accepted, bytes_accepted)
     };
-    let idle_after = i64::try_from(STREAM_TTL.as_nanos()).unwrap_or(i64::MAX);
+    let idle_after = nanos(STREAM_TTL);
     let historic_before = is_import.then(|| acceptance.now.saturating_sub(idle_after));
     Ok(SplitIngestRequest { historic_before, pipeline, ..SplitIngestRequest::new(request, tenant, rules, groups) })
 }

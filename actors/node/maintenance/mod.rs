@@ -43,7 +43,3 @@ impl StorageHandle {
         self.context.now()
     }
 }
-
-pub(crate) fn nanoseconds(duration: std::time::Duration) -> i64 {
-    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
-}

@@ -15,8 +15,8 @@ use millpond_core::limits;
 use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
 use millpond_core::recovery::{InheritedDelete, resume_offset};
 use millpond_core::retention::AcceptedRetention;
-use millpond_core::rules::nanos;
 use millpond_core::shard::first_local;
+use millpond_core::time::nanos;
 use millpond_store::{Profile, Store, StoreError, StoreOptions};
 
 use super::staging::{self, Staging};

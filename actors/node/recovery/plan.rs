@@ -13,7 +13,7 @@ use millpond_core::recovery::{
     InheritedDelete, foreign_deletes, inherited_deletes, referenced_offsets, reopen_deletes, resume_offset,
 };
 use millpond_core::retention::AcceptedRetention;
-use millpond_core::rules::nanos;
+use millpond_core::time::nanos;
 
 use super::staging::{self, Staging};
 use super::survivor::{Survivor, SurvivorIdentity};

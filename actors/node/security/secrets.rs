@@ -8,6 +8,7 @@ use std::path::Path;
 
 use aws_lc_rs::{digest, rand};
 use millpond_core::access::{TOKEN_PREFIX, TokenHash};
+use millpond_core::text::hex;
 
 /// The name of the admin key file in the data directory. Only the file's owner can read it.
 const ADMIN_KEY: &str = "admin.key";
@@ -17,7 +18,7 @@ const ADMIN_KEY_MODE: u32 = 0o600;
 pub fn token() -> io::Result<String> {
     let mut secret = [0; 32];
     rand::fill(&mut secret).map_err(|_| io::Error::other("cannot get random bytes from the operating system"))?;
-    let digits: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = hex(&secret);
     Ok(format!("{TOKEN_PREFIX}{digits}"))
 }
 

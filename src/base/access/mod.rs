@@ -24,7 +24,7 @@ pub use error::AccessError;
 pub use rate_limit::{RateLimit, TenantRateLimiter};
 pub use redact::{REDACTED, TOKEN_PREFIX, contains_token, redact};
 pub use tenant::{AUDIT_TENANT, SINGLE_TENANT, TenantLimits, check_tenant};
-pub use token::{Token, TokenHash, TokensAndTenantLimits};
+pub use token::{Token, TokenHash, TokensAndTenantLimits, token_hash_hex};
 
 /// A set of permitted actions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

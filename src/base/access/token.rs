@@ -18,6 +18,27 @@ impl fmt::Debug for TokenHash {
     }
 }
 
+/// Serializes a hash as 64 hexadecimal digits.
+pub mod token_hash_hex {
+    use serde::de::{Deserialize, Deserializer, Error};
+    use serde::ser::Serializer;
+
+    use super::TokenHash;
+
+    pub fn serialize<S: Serializer>(hash: &TokenHash, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&crate::text::hex(&hash.0))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<TokenHash, D::Error> {
+        let text = String::deserialize(from)?;
+        let digit = |digit: &u8| char::from(*digit).to_digit(16);
+        let byte = |pair: &[u8]| u8::try_from(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?).ok();
+        let bytes: Option<Vec<u8>> = text.as_bytes().chunks(2).map(byte).collect();
+        let hash = bytes.and_then(|bytes| bytes.try_into().ok()).map(TokenHash);
+        hash.ok_or_else(|| D::Error::custom("expected 64 hexadecimal digits"))
+    }
+}
+
 /// An issued access token, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {

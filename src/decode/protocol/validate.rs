@@ -10,7 +10,7 @@ use millpond_base::limits::{
     REQUEST_FIELDS_MAX, REQUEST_RECORDS_MAX, REQUEST_STREAMS_MAX, TIMESTAMP_AHEAD_MAX,
 };
 use millpond_base::record::{Record, SharedText, StreamRecords};
-use millpond_base::time::{ParsedTime, to_rfc3339};
+use millpond_base::time::{ParsedTime, nanos, to_rfc3339};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
@@ -108,7 +108,7 @@ pub(super) struct RecordValidator<'a> {
 
 impl TimestampBounds {
     fn newest(&self) -> i64 {
-        self.latest.saturating_add(i64::try_from(TIMESTAMP_AHEAD_MAX.as_nanos()).unwrap_or(i64::MAX))
+        self.latest.saturating_add(nanos(TIMESTAMP_AHEAD_MAX))
     }
 
     /// Returns true if ingest accepts a record with this timestamp.

@@ -9,10 +9,12 @@ use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
 use hyper::Method;
+use millpond_actors::runtime::host::system::now;
 use millpond_api::rules::{RULER_PATH, RULES_PATH, RuleHealth, RulesReport, Success};
 use millpond_client::http::{self, Client, PushStreamEncoder, RetryingPushClient};
 use millpond_core::limits::{RULE_INTERVAL, RULES_PER_TENANT_MAX};
 use millpond_core::rules::spec::GroupSpec;
+use millpond_core::text::pluralize;
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_testbed::observe::{self, Metrics};
 use tokio::time::{Instant, interval, sleep};
@@ -24,7 +26,6 @@ use super::data_set::{DataSetRow, QueryBenchDataSet, SPAN};
 use super::lines_set::{TEMPLATES_MAX, pushes};
 use super::settle::{wait_until_idle, wait_until_settled};
 use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, READY_TIMEOUT, ScratchDir, ingest, lines, quantile};
-use crate::commands::{now, pluralize};
 
 /// The target for the CPU usage of metric rules: their number, and the cores that they may use.
 const CORES_MAX: (u32, f64) = (1_000, 0.1);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use hyper::Method;
+use millpond_actors::runtime::host::system::now;
 use millpond_api::kafka::{FEEDS_PATH, FeedRequest};
 use millpond_client::http::{self, PushStreamEncoder};
 use millpond_core::entry::segment_offsets;
@@ -18,7 +19,6 @@ use tokio::time::{Instant, sleep};
 use super::{Args, BenchReport, KafkaCluster, NANOS_PER_MILLI, accepted, message, take_bytes};
 use crate::bench::READY_TIMEOUT;
 use crate::bench::protocols::wait_until_sealed;
-use crate::commands::now;
 
 /// Target in MB of lines per CPU second of the node.
 const RATE_MIN: f64 = 100.0;

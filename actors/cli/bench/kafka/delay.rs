@@ -5,13 +5,13 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use millpond_actors::runtime::host::system::now;
 use millpond_testbed::kafka::{KafkaClient, batch};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, interval, sleep, timeout};
 
 use super::{Args, BenchReport, KafkaCluster, NANOS_PER_MILLI, accepted, message, take_bytes};
 use crate::bench::{ATTEMPT_TIMEOUT, quantile};
-use crate::commands::now;
 
 /// Target for the p99 delay, in milliseconds.
 const DELAY_MILLIS_MAX: f64 = 50.0;

@@ -11,13 +11,13 @@ use clap::{Args as ClapArgs, ValueEnum};
 use millpond_client::http::Client;
 use millpond_core::config::ListenerProtocol;
 use millpond_core::protocol::kafka::Message;
+use millpond_core::units::bytes_argument;
 use millpond_testbed::kafka::{KafkaClient, Outcome};
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec};
 use millpond_testbed::ports::IngestAddresses;
 use tokio::net::TcpStream;
 
 use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, READY_TIMEOUT, ScratchDir, lines};
-use crate::commands::bytes_argument;
 
 const NANOS_PER_MILLI: i64 = 1_000_000;
 

@@ -4,13 +4,13 @@
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use millpond_actors::runtime::host::system::now;
 use millpond_core::protocol::kafka::{Compression, Producer};
 use millpond_testbed::encoders::{IngestWireFormat, SampleRecord};
 use millpond_testbed::kafka::batch;
 
 use super::{Args, BenchReport, KafkaCluster, NANOS_PER_MILLI, accepted, message, take_bytes};
 use crate::bench::protocols::{COST_RATIO_MAX, wait_until_sealed};
-use crate::commands::now;
 
 /// The lines in a request, in KiB: about the default batch sizes of librdkafka and of Java's client.
 const REQUEST_KIB: [usize; 2] = [900, 16];

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use millpond_actors::runtime::host::system::now;
 use millpond_store::{ListedObject, Store, StoreOptions};
 use tokio::time::Instant;
 
 use super::proxy::{DelayProxy, Link};
-use crate::commands::now;
 
 /// The number of objects that are deleted at once.
 const DELETES_AT_ONCE: usize = 16;

@@ -14,6 +14,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args as ClapArgs;
 use millpond_actors::runtime::timestamp;
+use millpond_core::text::{human_bytes, pluralize};
+use millpond_core::units::bytes_argument;
 use millpond_store::KeyFile;
 use tokio::time::timeout_at;
 
@@ -25,7 +27,6 @@ use self::reads::{LocalReads, TRACE_IDS, TieredReads};
 use self::writes::{PUSHES_PER_SECOND, RECORDS_PER_PUSH, WritePhase, write_to_all_shards};
 use super::clock::BenchClock;
 use super::{BenchReport, CommonBenchArgs, ScratchDir};
-use crate::commands::{bytes_argument, human_bytes, pluralize};
 
 #[derive(ClapArgs, Debug)]
 #[command(

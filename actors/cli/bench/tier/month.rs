@@ -5,6 +5,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use hyper::Method;
+use millpond_actors::runtime::host::system::now;
+use millpond_api::url::url_query;
 use millpond_client::http::{PushStreamEncoder, RetryingPushClient, encode};
 use millpond_core::access::SINGLE_TENANT;
 use serde_json::Value;
@@ -14,7 +16,6 @@ use tokio::time::Instant;
 use super::cluster::TierCluster;
 use crate::bench::READY_TIMEOUT;
 use crate::bench::wide_records::{WideRecordGenerator, selectors};
-use crate::commands::{now, url_query};
 
 pub(super) const DAYS: i64 = 30;
 const DAY: i64 = 86_400_000_000_000;

@@ -5,6 +5,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use hyper::Method;
+use millpond_actors::runtime::host::system::now;
+use millpond_api::url::url_query;
 use millpond_client::http::{PushStreamEncoder, RetryingPushClient, encode};
 use millpond_core::access::SINGLE_TENANT;
 use serde_json::Value;
@@ -15,7 +17,6 @@ use super::bucket::BenchBucket;
 use super::cluster::{POLL_INTERVAL, TierCluster};
 use super::month::{ALL_STREAMS, FAILURE, Month};
 use crate::bench::{BenchReport, READY_TIMEOUT, quantile};
-use crate::commands::{now, url_query};
 
 pub(super) const PUSHES_PER_SECOND: u32 = 100;
 pub(super) const RECORDS_PER_PUSH: usize = 10;

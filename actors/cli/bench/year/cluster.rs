@@ -5,16 +5,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use millpond_actors::runtime::host::system::now;
 use millpond_api::replicas::{ReplicaPhase, ReplicaStatus};
 use millpond_client::http::{Client, PushStreamEncoder, RetryingPushClient, encode};
 use millpond_core::id::ShardId;
+use millpond_core::text::selector;
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec, LocalNode};
 use millpond_testbed::observe::{self, Metrics};
 use tokio::time::{sleep, timeout};
 
 use super::history::{PODS, SHARDS, pod_labels};
 use crate::bench::READY_TIMEOUT;
-use crate::commands::{now, selector};
 
 /// How long leaders keep their Raft logs for an absent node. With three nodes, its replicas have nowhere to move.
 pub(super) const REHOME_AFTER: Duration = Duration::from_secs(2);

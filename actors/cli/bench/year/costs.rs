@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 use futures_util::StreamExt as _;
+use millpond_actors::runtime::host::system::now;
+use millpond_api::url::url_query;
 use millpond_client::credentials::Credentials;
 use millpond_core::access::SINGLE_TENANT;
 use tokio::time::{Instant, sleep};
@@ -14,7 +16,6 @@ use super::history::{HOUR, History};
 use super::query::{ALL_PODS, Expected, HistoryQuery};
 use super::{Measurer, days, medians, milliseconds};
 use crate::bench::BenchReport;
-use crate::commands::{now, url_query};
 
 /// The factor by which a cost may grow with ten times the history.
 const GROWTH_MAX: f64 = 1.25;

@@ -16,7 +16,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args as ClapArgs;
+use millpond_actors::runtime::host::system::now;
 use millpond_actors::runtime::timestamp;
+use millpond_core::text::human_bytes;
 use millpond_testbed::local::disk_bytes;
 use tokio::time::Instant;
 
@@ -25,7 +27,6 @@ use self::files::HistoryFiles;
 use self::history::{History, PODS, SHARDS};
 use self::query::WrongAnswer;
 use super::{BenchReport, CommonBenchArgs, ScratchDir};
-use crate::commands::{human_bytes, now};
 
 /// A measurement is not repeated once it has taken this long.
 const REPEAT_FOR: Duration = Duration::from_secs(20);
@@ -129,7 +130,7 @@ impl Measurer<'_> {
 }
 
 fn days(count: usize) -> String {
-    crate::commands::pluralize(count as u64, "days")
+    millpond_core::text::pluralize(count as u64, "days")
 }
 
 /// Takes up to `times` samples, fewer if they are slow, and returns the median of each of their values.

@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use hyper::Method;
+use millpond_api::url::url_query;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use super::cluster::YearCluster;
-use crate::commands::url_query;
 
 /// Selects every pod.
 pub(super) const ALL_PODS: &str = r#"{service_name=~"app-.+"}"#;

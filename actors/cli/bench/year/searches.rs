@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
+use millpond_actors::runtime::host::system::now;
 use millpond_core::access::SINGLE_TENANT;
 use serde_json::Value;
 
@@ -10,7 +11,6 @@ use super::cluster::YearCluster;
 use super::history::{DAY, HOUR, History, HistoryRecord};
 use super::query::{ALL_PODS, Answered, Expected, HistoryQuery};
 use super::{Measurer, medians, milliseconds};
-use crate::commands::now;
 
 const TRACE_MILLISECONDS_MAX: f64 = 1_000.0;
 const REPLICA_PERCENT_MAX: f64 = 40.0;

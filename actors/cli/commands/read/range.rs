@@ -6,6 +6,7 @@ use clap::Args;
 use clap::error::ErrorKind;
 use millpond_actors::runtime::timestamp;
 use millpond_core::deletion::newest_timestamp;
+use millpond_core::time::nanos;
 
 use super::time_input::TimeInput;
 use crate::commands::now;
@@ -101,7 +102,7 @@ impl Since {
     /// Returns the start of a range that ends at `end`.
     pub(crate) fn start(self, end: i64) -> i64 {
         match self {
-            Self::Length(length) => end.saturating_sub(i64::try_from(length.as_nanos()).unwrap_or(i64::MAX)),
+            Self::Length(length) => end.saturating_sub(nanos(length)),
             Self::Start(start) => start,
         }
     }

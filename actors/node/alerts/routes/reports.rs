@@ -8,8 +8,8 @@ use axum::response::Response;
 use millpond_api::rules::{AlertsReport, ReceiverReport, ReceiversReport, RuleType, RulesReport, Success};
 use millpond_core::query::plan;
 use millpond_core::query::time::{parse_duration, parse_time};
-use millpond_core::rules::nanos;
 use millpond_core::rules::records::{hidden_from, history_query};
+use millpond_core::time::nanos;
 
 use super::{own_tenant, read_group};
 use crate::alerts::AlertsHandle;

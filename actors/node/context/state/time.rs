@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use millpond_core::id::NodeId;
 use millpond_core::limits;
+use millpond_core::time::nanos;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::cluster::ClusterView;
 
-const AHEAD_MAX: i64 = limits::SHARD_TIME_AHEAD_MAX.as_nanos() as i64;
+const AHEAD_MAX: i64 = nanos(limits::SHARD_TIME_AHEAD_MAX);
 
 /// Bounds on the current time, in nanoseconds since the Unix epoch, from the median clock of the connected nodes.
 ///
@@ -46,7 +47,7 @@ struct PeerClockReading {
 impl PeerClockReading {
     /// Extrapolates the peer's clock to the present.
     fn now(&self) -> i64 {
-        self.value.saturating_add(i64::try_from(self.received.elapsed().as_nanos()).unwrap_or(i64::MAX))
+        self.value.saturating_add(nanos(self.received.elapsed()))
     }
 }
 
@@ -107,7 +108,7 @@ impl ClusterTime {
 
     /// Returns true if a stored time must come from clocks that were far ahead, and have been corrected since.
     pub fn is_from_wrong_clock(&self, stored: i64, now: i64) -> bool {
-        stored.saturating_sub(limits::STORED_TIME_AHEAD_MAX.as_nanos() as i64) > self.bounds(now).ceiling()
+        stored.saturating_sub(nanos(limits::STORED_TIME_AHEAD_MAX)) > self.bounds(now).ceiling()
     }
 
     /// Returns the earliest and latest possible current time.

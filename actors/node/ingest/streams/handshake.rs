@@ -6,6 +6,7 @@ use aws_lc_rs::{constant_time, digest, rand};
 use millpond_core::limits;
 use millpond_core::protocol::forward::{FluentHandshakePing, helo, pong};
 use millpond_core::protocol::{MessageFramer, MessageFraming};
+use millpond_core::text::hex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 use super::stream::write_and_flush;
@@ -21,10 +22,6 @@ impl fmt::Debug for FluentSharedKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("SharedKey")
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 impl FluentSharedKey {

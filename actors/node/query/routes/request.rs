@@ -15,6 +15,7 @@ use millpond_core::query::responses::LabelEncoding;
 use millpond_core::query::tenant_label::TENANT_LABEL;
 use millpond_core::query::time::{parse_duration, parse_time};
 use millpond_core::rules::records::hidden_from;
+use millpond_core::time::nanos;
 use tokio::time::Instant;
 
 use super::{cancellable, stale, streaming};
@@ -85,7 +86,7 @@ impl QueryRequestContext {
     ) -> Result<(i64, i64), QueryError> {
         let time = |name, default| self.params.get(name).map_or(Ok(default), |text| parse(name, text));
         let end = time("end", self.now)?;
-        let default = i64::try_from(default.as_nanos()).unwrap_or(i64::MAX);
+        let default = nanos(default);
         let since = self.params.get("since").map_or(Ok(default), |query_text| parse_duration("since", query_text))?;
         Ok((time("start", end.saturating_sub(since))?, end))
     }

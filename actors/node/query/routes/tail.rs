@@ -19,6 +19,7 @@ use millpond_core::query::plan;
 use millpond_core::query::responses::{LabelEncoding, resumable_tail_frame, tail_frame};
 use millpond_core::query::tenant_label::TENANT_LABEL;
 use millpond_core::query::time::parse_time;
+use millpond_core::time::nanos;
 use tokio::time::timeout;
 
 use super::request::{encoding, query_text, register, require_tenant_label, scope};
@@ -119,7 +120,7 @@ fn tail_request(
     };
     let after = params.get("after").map(position).transpose()?;
     let now = admission.context().request_time();
-    let back = i64::try_from(START_DEFAULT.as_nanos()).unwrap_or(i64::MAX);
+    let back = nanos(START_DEFAULT);
     let start = params.get("start").map_or(Ok(now.saturating_sub(back)), |start| parse_time("start", start))?;
     let limit = plan::limit(params.number("limit")?)?;
     if let Some(delay) = params.number("delay_for")?

@@ -9,6 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use millpond_core::id::NodeId;
 use millpond_core::limits;
+use millpond_core::time::nanos;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -19,13 +20,17 @@ use crate::runtime::env::{
     BlockingExecutor, ExitReason, PeerFrame, PeerLink, ProcessHalter, RandomSource, ThreadPoolKind,
 };
 
+/// Returns the host's time in nanoseconds since the Unix epoch.
+pub fn now() -> i64 {
+    nanos(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
 #[derive(Debug)]
 pub struct SystemClock;
 
 impl Clock for SystemClock {
     fn now(&self) -> i64 {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
+        now()
     }
 }
 

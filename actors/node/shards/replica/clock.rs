@@ -3,6 +3,7 @@
 //! Shard time never decreases. If it stood still until the clocks caught up, no stream would become idle, and every tenant would reach
 //! its stream limit. So it runs on at half speed, which also lets the clocks catch up.
 
+use millpond_core::time::nanos;
 use tokio::time::Instant;
 
 use crate::context::state::ClusterTime;
@@ -25,7 +26,7 @@ impl ShardClock {
     /// Returns the time to stamp on an entry if the leader's time is `now`.
     pub(super) fn stamp(&self, now: i64) -> i64 {
         let Some((time, since)) = self.ahead else { return now };
-        time.saturating_add(i64::try_from(since.elapsed().as_nanos() / 2).unwrap_or(i64::MAX))
+        time.saturating_add(nanos(since.elapsed() / 2))
     }
 }
 

@@ -11,12 +11,13 @@ use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
 use millpond_core::recovery::description::ClusterDescription;
 use millpond_core::recovery::foreign_deletes;
+use millpond_core::time::nanos;
 use tokio::time::timeout;
 
 use super::sweep::TierUse;
+use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
-use crate::maintenance::{StorageHandle, nanoseconds};
 use crate::metadata::catalogue::change_catalogue;
 use crate::stores::ownership::Ownership;
 use crate::tier::descriptions::described;
@@ -98,7 +99,7 @@ impl Worker {
         }
         let catalogue = context.state.cluster().borrow().catalogue().clone();
         let due_before =
-            context.removal_time().saturating_sub(nanoseconds(context.config().cluster.retention.removal_delay()));
+            context.removal_time().saturating_sub(nanos(context.config().cluster.retention.removal_delay()));
         for (former, directory) in storage.adopted_tiers(&catalogue).map_err(JobError::failed)? {
             if !is_purging && former.value.adopted_at > Some(due_before) {
                 continue;

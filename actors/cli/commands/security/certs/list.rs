@@ -6,10 +6,11 @@ use std::path::Path;
 use anyhow::Result;
 use millpond_actors::runtime::timestamp;
 use millpond_actors::security::tls::x509;
+use millpond_core::text::hex;
 
 use super::authorities::{CaBundle, has_signed};
 use super::dir::CertDir;
-use super::issue::{hexadecimal, serial};
+use super::issue::serial;
 use crate::commands::now;
 
 const SECOND: i64 = 1_000_000_000;
@@ -53,7 +54,7 @@ pub(super) fn rows(dir: &CertDir) -> Result<Vec<Vec<String>>> {
     }
     let entries = authorities.lists().flat_map(|list| &list.serials);
     for (serial, at) in entries.filter(|(serial, _)| !listed.contains(*serial)) {
-        let name = format!("serial {}", hexadecimal(serial));
+        let name = format!("serial {}", hex(serial));
         rows.push(vec![file.display().to_string(), name, "-".to_owned(), format!("revoked {}", time(*at))]);
     }
     Ok(rows)
