@@ -5,6 +5,7 @@ use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::PathBuf;
 
+use crate::harness::kafka::{produce, values};
 use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT, files, metric, now, wait_until};
 use millpond_client::http::{PushOutcome, PushStreamEncoder, encode};
 use millpond_testbed::observe::{self, ReadSource};
@@ -207,12 +208,15 @@ async fn a_clock_that_jumps_past_the_retention_removes_nothing_until_the_operato
     const SIXTY_DAYS: i64 = 60 * 24 * 3_600;
     let retention = format!("[retention]\nage = '30d'\nfree = true\nrules = [{{ selector = '{OLD}', age = '7d' }}]\n");
     let mut world = TestCluster::prepare_shards(1, 1, SEAL_SOON, &retention);
+    let listener = world.add_kafka_listener(1);
     world.start_all().await;
+    produce(&mut listener.connect().await, "orders", &["backlog"]).await.unwrap();
     let node = world.url(1);
     let expire = ["store", "expire", "-y", "--node", &node];
     // This records the time, in case the node has not done so yet.
     world.run(&expire).await;
     let sealed = seal_record(&world, "history").await;
+    let request = world.run(&["delete", NEW, "--since", "1h", "--yes", "--node", &node]).await;
 
     restart_ahead(&mut world, SIXTY_DAYS).await;
     wait_until("the jump is recorded", WAIT_TIMEOUT, || async {
@@ -221,17 +225,21 @@ async fn a_clock_that_jumps_past_the_retention_removes_nothing_until_the_operato
     .await;
     let doctor = world.command(&["doctor", "--node", &node]).await;
     assert!(String::from_utf8_lossy(&doctor.stdout).contains("the cluster's time jumped"), "{doctor:?}");
+    world.store(1, OLD, &["dated by its sender".to_owned()]).await;
+    assert_eq!(values(&mut listener.connect().await, "orders").await, ["backlog"]);
     // Retention has several turns meanwhile.
-    for line in ["a", "b", "c"] {
+    for line in ["later 1", "later 2", "later 3"] {
         seal_record(&world, line).await;
     }
     restart_ahead(&mut world, 0).await;
-    assert_eq!(world.query(1, OLD).await, ["history"]);
+    assert_eq!(world.query(1, OLD).await, ["history", "dated by its sender"]);
+    assert!(world.run(&["delete", "list", "--node", &node]).await.contains("hidden"), "{request}");
 
     restart_ahead(&mut world, SIXTY_DAYS).await;
     world.run(&expire).await;
     wait_for_deletion(&world, 1, &sealed, 0).await;
-    assert_eq!(world.get(1, "/api/v1/shards/0/records?from=1").await.status, 200, "the later records remain");
+    let remaining = world.get(1, "/api/v1/shards/0/records").await.text();
+    assert!(remaining.contains("later 3") && !remaining.contains("history"), "{remaining}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -371,7 +371,8 @@ impl World {
 
     fn handle(&mut self, number: u64, event: Event<Reply>) -> Result<()> {
         let term = self.terms.get_mut(&number).expect("the coordinator is running");
-        let now = Now { elapsed: self.now - term.began, wall: EPOCH + i64::try_from(self.now.as_nanos())? };
+        let wall = EPOCH + i64::try_from(self.now.as_nanos())?;
+        let now = Now { elapsed: self.now - term.began, wall, removal: wall };
         for effect in term.coordinator.handle(now, event) {
             match effect {
                 Effect::Respond((request, _), response) => self.respond(number, request, response)?,

@@ -345,6 +345,25 @@ async fn a_delete_names_the_former_tier_that_a_move_has_copied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tier_that_is_attached_on_a_host_whose_clock_is_ahead_keeps_its_records() {
+    let mut source = Source::start(1, "1h").await;
+    source.restart(|_, settings| settings + "\n[retention]\nage = '30d'\n").await;
+    source.world.run(&["store", "expire", "-y", "--node", &source.world.url(1)]).await;
+    source.wait_until_attachable("40 records").await;
+    source.world.shift_clock(1, 60 * 24 * 3_600);
+    source.lose_and_attach().await;
+    wait_until("retention waits", WAIT_TIMEOUT, async || {
+        let doctor = source.world.command(&["doctor", "--node", &source.world.url(1)]).await;
+        let text = String::from_utf8(doctor.stdout).unwrap();
+        if text.contains("the cluster's time jumped") { Ok(()) } else { Err(text) }
+    })
+    .await;
+    source.world.shift_clock(1, 0);
+    source.restart(|_, settings| settings).await;
+    assert_eq!(records_of(&source.world, "api").await.len(), 40);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_staging_cluster_does_not_adopt_the_tier_of_the_cluster_whose_backup_it_restored() {
     let mut source = Source::start(1, "0s").await;
     source.back_up(1, "backups").await;

@@ -5,7 +5,7 @@ use millpond_api::replicas::ReplicaPhase;
 use millpond_core::config::{ByteSize, ConfigDuration, RetentionSettings};
 use millpond_core::id::{ClusterVersion, ShardId};
 use millpond_core::limits;
-use millpond_core::retention::{AcceptedRetention, RetentionLimits};
+use millpond_core::retention::RetentionLimits;
 use millpond_core::storage::segment_list::ListEntry;
 use millpond_core::time::{nanos, to_rfc3339};
 use tokio::sync::oneshot;
@@ -15,15 +15,10 @@ use super::NodeContext;
 use crate::context::messages::ReplicaMessage;
 
 impl NodeContext {
-    pub fn accepted_retention(&self) -> Option<AcceptedRetention> {
-        Some(self.state.cluster().borrow().catalogue().get(AcceptedRetention::NAME).ok()??.value)
-    }
-
     /// Returns the time by which data may be removed for good, in nanoseconds since the Unix epoch. It follows neither one wrong clock
     /// nor a recent jump of all of them.
     pub fn removal_time(&self) -> i64 {
-        let now = self.state.time().leader_time(self.env.clock.now());
-        self.accepted_retention().map_or(now, |accepted| accepted.removal_time(now))
+        self.state.time().without_jumps(self.state.time().leader_time(self.env.clock.now()))
     }
 
     /// Returns the limits that both this node's settings and the cluster allow.
@@ -38,7 +33,7 @@ impl NodeContext {
             metadata.is_some_and(|it| it.phase == ReplicaPhase::Serving && it.applied >= it.committed)
                 && self.state.cluster().version() < ClusterVersion::RECOVERY
         };
-        match self.accepted_retention() {
+        match self.state.time().accepted_retention() {
             Some(accepted) => accepted.in_force.loosest(wanted),
             None if keeps_no_record() => wanted,
             None => RetentionLimits::default(),
@@ -48,7 +43,7 @@ impl NodeContext {
     /// Returns this node's settings without the limits that are still waiting, which may be a mistake.
     pub fn settled_retention(&self) -> RetentionSettings {
         let settings = self.config().cluster.retention.clone();
-        let Some(accepted) = self.accepted_retention() else { return settings };
+        let Some(accepted) = self.state.time().accepted_retention() else { return settings };
         let RetentionLimits { age, bytes } = accepted.in_force.loosest(settings.limits());
         RetentionSettings { age: age.map(ConfigDuration), bytes: bytes.map(ByteSize), ..settings }
     }
@@ -56,7 +51,7 @@ impl NodeContext {
     /// Returns this node's settings with the stricter limits that are in force, because other nodes' settings have them.
     pub fn strictest_retention(&self) -> RetentionSettings {
         let settings = self.config().cluster.retention.clone();
-        let in_force = self.accepted_retention().map(|accepted| accepted.in_force).unwrap_or_default();
+        let in_force = self.state.time().accepted_retention().map(|accepted| accepted.in_force).unwrap_or_default();
         let age = settings.limits().age.into_iter().chain(in_force.age).min().map(ConfigDuration);
         let bytes = settings.limits().bytes.into_iter().chain(in_force.bytes).min().map(ByteSize);
         RetentionSettings { age, bytes, ..settings }
@@ -68,14 +63,15 @@ impl NodeContext {
     }
 
     fn clock_jump_warning(&self) -> Option<ConfigProblem> {
-        let (settings, jump) = (&self.config().cluster.retention, self.accepted_retention()?.pending_jump()?);
+        let (settings, jump) =
+            (&self.config().cluster.retention, self.state.time().accepted_retention()?.pending_jump()?);
         let (from, at) = (to_rfc3339(jump.since.saturating_sub(jump.skipped)), end_of_wait(settings, jump.since));
         (settings.age.is_some() || settings.free).then(|| ConfigProblem {
             effect: ProblemEffect::Warning,
             subject: ProblemSubject::Settings,
             problem: format!(
                 "the cluster's time jumped from {from:.0} to {:.0}, because it was down or its clocks are wrong. The records that \
-                 expired by that are hidden, and will be removed at {at}",
+                 expired by that are hidden, and will be removed at {at}, or sooner if full disks stop writes",
                 to_rfc3339(jump.since)
             ),
             action: "If the clocks are wrong, correct them before then. Otherwise wait, or run `millpond store expire`."
@@ -85,7 +81,7 @@ impl NodeContext {
 
     /// Says how much of this node's shards its settings will drop once they are in force, if anything.
     async fn stricter_limits_warning(&self) -> Option<ConfigProblem> {
-        let (settings, accepted) = (self.config().cluster.retention.clone(), self.accepted_retention()?);
+        let (settings, accepted) = (self.config().cluster.retention.clone(), self.state.time().accepted_retention()?);
         let wanted = Some(settings.limits()).filter(|wanted| accepted.in_force.loosest(*wanted) != *wanted)?;
         let (policy, now) = (wanted.policy(self.state.shards().count()), self.now());
         let (mut expired, mut all) = (0, 0);

@@ -77,6 +77,9 @@ impl Coordinator {
             .into_iter()
             .partition(|request| request.value.is_done());
         let now = worker.storage.now();
+        let grace = worker.context().config().cluster.deletes.grace.0;
+        let watched = worker.context().state.time().without_jumps(now);
+        open.retain(|request| !request.value.is_in_grace(watched, grace));
         let is_due = |request: &Versioned<DeleteRequest>| {
             matches!(request.value.stage, DeleteStage::Hidden(_)) && now >= request.value.erase_at
         };

@@ -156,7 +156,8 @@ impl IngesterState {
             time = TimeBounds { earliest: now, latest: now, is_majority: true };
         }
         let (earliest, latest) = (time.earliest, time.ceiling());
-        let oldest = config.cluster.retention.oldest(earliest).max(bounds.retention_cutoff(earliest));
+        let removal = node_state.time().without_jumps(earliest);
+        let oldest = config.cluster.retention.oldest(removal).max(bounds.retention_cutoff(removal));
         let now = if earliest == latest { latest } else { node_state.time().agreed(now).min(latest) };
         let acceptance = TimestampBounds { now, latest, oldest };
         self.keep_ticking();

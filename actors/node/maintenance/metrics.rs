@@ -72,20 +72,11 @@ pub fn register(storage: &StorageHandle) {
         "retention_pending",
         "1 while removal waits after stricter retention limits or a jump of the clocks",
         move || {
-            let accepted =
-                retention.cluster().borrow().catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME).ok()?;
-            Some(u64::from(
-                accepted.is_some_and(|accepted| {
-                    accepted.value.pending.is_some() || accepted.value.pending_jump().is_some()
-                }),
-            ))
+            let is_pending =
+                |accepted: AcceptedRetention| accepted.pending.is_some() || accepted.pending_jump().is_some();
+            Some(u64::from(retention.time().accepted_retention().is_some_and(is_pending)))
         },
     );
-    let recovered = state.clone();
-    metrics.gauge("recovered_timestamp_seconds", "When `millpond recover` made this cluster, or 0", move || {
-        let recoveries = recovered.cluster().borrow().catalogue().recoveries().ok()?;
-        Some(recoveries.last().map_or(0, |last| seconds(last.at)))
-    });
     let deletes = state.clone();
     metrics.gauge("deletes_pending", "Delete requests whose records are not gone yet", move || {
         Some(deletes.deletes().active().ok()?.open as u64)

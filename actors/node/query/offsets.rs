@@ -19,9 +19,9 @@ pub(super) fn nothing_from(from: u64) -> OffsetQuery {
 }
 
 impl ShardReaderFactory {
-    /// Returns the request for the records that a query in `scope` would see.
+    /// Returns the request for the records that a reader in `scope` may see.
     pub(super) fn offset_request(&self, scope: &QueryScope, query: OffsetQuery) -> ShardRequest {
-        scope.request(ShardOperation::Offsets(query), self.hidden(scope))
+        scope.request(ShardOperation::Offsets(query), self.skipped(scope))
     }
 }
 

@@ -24,7 +24,7 @@ use millpond_core::query::scan::{ScanControl, ScanOptions, ShardScan};
 use millpond_core::query::scheduler::QueryId;
 use millpond_core::query::split::ReadOptions;
 use millpond_core::query::{QueryError, ShardView};
-use millpond_core::retention::HiddenRecordsFilter;
+use millpond_core::retention::{HiddenRecordsFilter, RetentionPolicy};
 use millpond_core::storage::segment_list::SegmentList;
 use ractor::concurrency::oneshot;
 use serde::{Deserialize, Serialize};
@@ -175,12 +175,23 @@ impl ShardReaderFactory {
         &self.scheduler
     }
 
-    /// Returns the records to exclude: those past retention and those that the caller may not read.
+    /// Returns the records to exclude from a query: those past retention and those that the caller may not read.
     ///
     /// Retention uses this node's clock, clamped to the clocks of its peers. Shard time is unsuitable, because it does not advance on an
     /// idle shard and differs between the shards of one query.
     pub(super) fn hidden(&self, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
         let now = self.context.state.time().clamped_now(self.context.env.clock.now());
+        self.hidden_by(&self.context.config().cluster.retention.policy(1), now, scope)
+    }
+
+    /// Like [`Self::hidden`], for a reader that never returns to an offset. It must not skip what a corrected mistake would show again.
+    pub(super) fn skipped(&self, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
+        let time = self.context.state.time();
+        let rules = RetentionPolicy { age: None, ..self.context.config().cluster.retention.policy(1) };
+        self.hidden_by(&rules, time.without_jumps(time.clamped_now(self.context.env.clock.now())), scope)
+    }
+
+    fn hidden_by(&self, retention: &RetentionPolicy, now: i64, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
         let cluster = self.context.state.cluster().borrow().clone();
         let request =
             |name: &str| scope.tenant.as_ref().is_none_or(|tenants| tenants.split('|').any(|request| request == name));
@@ -192,7 +203,6 @@ impl ShardReaderFactory {
                 before: limits.retention_cutoff(now)?,
             })
         });
-        let retention = self.context.config().cluster.retention.policy(self.context.state.shards().count());
         retention.hidden(now).into_iter().chain(of_tenants).chain(scope.hidden()).collect()
     }
 

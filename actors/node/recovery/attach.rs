@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_core::backup::SavedDelete;
@@ -162,11 +163,14 @@ impl AttachPlan {
             InheritedDelete { id, version: None, request }.store(&indexes, now.saturating_add(grace))
         };
         let limit = |(tenant, limits)| ClusterCommand::SetTenant { tenant, limits: Some(limits) };
+        let newest = shards.iter().flat_map(|shard| &shard.bundles).map(|entry| entry.bundle.span.max_timestamp).max();
+        // Stricter settings of the new cluster wait, as after a reload. So does the time since the newest record, as after an outage.
+        let (limits, seen) = (old.retention_limits, newest.map_or(now, |newest| newest.min(now)));
+        let retention = AcceptedRetention::at_once(limits).advance(limits, seen, Duration::ZERO);
         let mut changes = vec![
             ClusterCommand::create_object(TierLocation::NAME, &TierLocation { url: self.url.clone() }),
             TierDirectory { id: self.directory, is_read_only: true }.store(empty),
-            // Stricter settings of the new cluster wait, as after a reload.
-            ClusterCommand::create_object(AcceptedRetention::NAME, &AcceptedRetention::at_once(old.retention_limits)),
+            ClusterCommand::create_object(AcceptedRetention::NAME, &retention),
         ];
         changes.extend(old.recoveries.iter().chain([&recovery]).map(Recovery::record));
         changes.extend(old.deletes.iter().cloned().map(inherit).chain(old.tenants.clone().into_iter().map(limit)));
@@ -174,7 +178,6 @@ impl AttachPlan {
         let stores = old.backup_stores.iter().cloned().flat_map(BackupStoreUrl::try_from);
         changes.extend(stores.map(|url| origin_command(url, self.config.cluster.name.as_str())));
         // An earlier attachment of this tier has resumed at the same offset.
-        let newest = shards.iter().flat_map(|shard| &shard.bundles).map(|entry| entry.bundle.span.max_timestamp).max();
         changes
             .extend(OffsetBase::above(old.offset_base.of_message(resumed.0), newest.unwrap_or(now), now).raise(empty)?);
         let entry = self.config.cluster.node(node);

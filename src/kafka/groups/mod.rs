@@ -50,6 +50,8 @@ pub struct Now {
     pub elapsed: Duration,
     /// Nanoseconds since the Unix epoch.
     pub wall: i64,
+    /// The time by which offsets expire. It is behind `wall` for a while after that has jumped.
+    pub removal: i64,
 }
 
 #[derive(Debug)]
@@ -220,7 +222,7 @@ impl<R> Coordinator<R> {
         }
         if now.elapsed >= self.offsets_checked + limits::GROUP_EXPIRY_EVERY {
             self.offsets_checked = now.elapsed;
-            self.offsets.expire(now.wall, |id| self.groups.get(id).is_some_and(Group::has_members));
+            self.offsets.expire(now, |id| self.groups.get(id).is_some_and(Group::has_members));
         }
     }
 }

@@ -216,13 +216,13 @@ impl<R> OffsetStore<R> {
     }
 
     /// Removes the groups that are out of use, and notes that the others are still in use.
-    pub(super) fn expire(&mut self, now: i64, has_members: impl Fn(&GroupId) -> bool) {
+    pub(super) fn expire(&mut self, now: super::Now, has_members: impl Fn(&GroupId) -> bool) {
         let names: Vec<String> = self.stored.list::<GroupOffsets>("").map(|(name, ..)| name.to_owned()).collect();
         for name in names {
             let Ok(Some(offsets)) = self.latest(&name) else { continue };
-            if has_members(&offsets.group) && offsets.is_older_than(REFRESH_AFTER, now) {
-                self.queue(&name, Some(GroupOffsets { used_at: now, ..offsets }));
-            } else if offsets.is_older_than(limits::GROUP_OFFSETS_TTL, now) {
+            if has_members(&offsets.group) && offsets.is_older_than(REFRESH_AFTER, now.wall) {
+                self.queue(&name, Some(GroupOffsets { used_at: now.wall, ..offsets }));
+            } else if offsets.is_older_than(limits::GROUP_OFFSETS_TTL, now.removal) {
                 self.queue(&name, None);
             }
         }

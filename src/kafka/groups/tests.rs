@@ -12,6 +12,8 @@ struct World {
     coordinator: Coordinator<&'static str>,
     cluster: ClusterState,
     elapsed: Duration,
+    /// How far the wall clock has jumped, in nanoseconds.
+    jump: i64,
     responses: BTreeMap<&'static str, GroupResponse>,
     proposed: Option<ClusterCommand>,
 }
@@ -53,11 +55,12 @@ impl World {
             cluster.apply(RaftIndex(index), &command.encode()).unwrap();
         }
         let coordinator = Coordinator::new(cluster.catalogue().clone(), 0);
-        Self { coordinator, cluster, elapsed: Duration::ZERO, responses: BTreeMap::new(), proposed: None }
+        Self { coordinator, cluster, elapsed: Duration::ZERO, jump: 0, responses: BTreeMap::new(), proposed: None }
     }
 
     fn handle(&mut self, event: Event<&'static str>) {
-        let now = Now { elapsed: self.elapsed, wall: self.elapsed.as_nanos() as i64 };
+        let removal = self.elapsed.as_nanos() as i64;
+        let now = Now { elapsed: self.elapsed, wall: removal + self.jump, removal };
         for effect in self.coordinator.handle(now, event) {
             match effect {
                 Effect::Respond(reply, response) => assert_eq!(self.responses.insert(reply, response), None),
@@ -226,6 +229,8 @@ fn offsets_expire_or_are_deleted_only_while_the_group_has_no_member() {
     world.store();
     world.error_of(GroupRequest::Leave(vec![a.member, b.member]));
     world.wait(limits::GROUP_OFFSETS_TTL / 2);
+    world.jump = 2 * limits::GROUP_OFFSETS_TTL.as_nanos() as i64;
+    world.wait(limits::GROUP_EXPIRY_EVERY);
     assert_eq!((world.stored_offset(), &world.proposed), (Some(4), &None));
     world.wait(limits::GROUP_OFFSETS_TTL / 2);
     world.store();

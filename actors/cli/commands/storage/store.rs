@@ -136,7 +136,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         }
         Command::Expire(change) => {
             let danger =
-                "This removes the records beyond the retention limits for good. `millpond doctor` counts them.";
+                "This removes the records beyond the retention limits for good. `millpond doctor` says what waits.";
             change.send(danger, "/api/v1/stores/expire", json!({})).await?;
             say!("the node's retention limits are in force")?;
         }

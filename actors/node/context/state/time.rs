@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use millpond_core::id::NodeId;
 use millpond_core::limits;
+use millpond_core::retention::AcceptedRetention;
 use millpond_core::time::nanos;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -104,6 +105,16 @@ impl ClusterTime {
             return now.min(self.committed.borrow().map_or(0, |committed| committed.now()));
         }
         self.clamped_now(now)
+    }
+
+    /// Returns the retention limits that the cluster has accepted, and the time that it has recorded.
+    pub fn accepted_retention(&self) -> Option<AcceptedRetention> {
+        Some(self.cluster.borrow().catalogue().get(AcceptedRetention::NAME).ok()??.value)
+    }
+
+    /// Returns a time without the jumps that the cluster has not accepted yet. Whatever cannot be undone must go by this.
+    pub fn without_jumps(&self, time: i64) -> i64 {
+        self.accepted_retention().map_or(time, |accepted| accepted.removal_time(time))
     }
 
     /// Returns true if a stored time must come from clocks that were far ahead, and have been corrected since.

@@ -262,7 +262,7 @@ impl GroupSeries {
     }
 
     fn handle(&mut self, event: Event<usize>) -> Result<(), String> {
-        for effect in self.coordinator.handle(Now { elapsed: self.elapsed, wall: 0 }, event) {
+        for effect in self.coordinator.handle(Now { elapsed: self.elapsed, wall: 0, removal: 0 }, event) {
             match effect {
                 Effect::Respond(reply, response) => {
                     let header = self.unanswered.remove(&reply).ok_or("a request got two responses")?;
