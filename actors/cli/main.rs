@@ -9,7 +9,6 @@ macro_rules! say {
     }};
 }
 
-mod bench;
 mod cluster;
 mod commands;
 mod files;
@@ -21,8 +20,8 @@ use std::process::ExitCode;
 use millpond_allocator as _;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use millpond_bench::{self as bench, demo};
 
-use crate::bench::demo;
 use crate::commands::ingest::{agent, import, pipeline, send};
 use crate::commands::inspect::{doctor, health, status, tree};
 use crate::commands::kafka::{feed, group};

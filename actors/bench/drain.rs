@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args as ClapArgs;
 use millpond_api::nodes::{ClusterReport, MemberReport};
 use millpond_client::http::Client;
@@ -15,8 +15,6 @@ use tokio::time::{Instant, sleep};
 use super::replication_status::ReplicationHealth;
 use super::traffic::{LoadProfile, WriteLoadGenerator};
 use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, lines, quantile, start};
-use crate::cluster::admin;
-use crate::commands::{CredentialsArgs, NodesArgs};
 
 /// How long a request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -97,8 +95,10 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
 }
 
 async fn change(cluster: &LocalCluster, node: u64, action: &str) -> Result<()> {
-    let nodes = NodesArgs::new(cluster.urls(), CredentialsArgs::default());
-    admin::post(&nodes, &format!("/api/v1/nodes/{node}/{action}"), &json!({})).await.map(drop)
+    let url = format!("{}/api/v1/nodes/{node}/{action}", cluster.nodes[0].url);
+    let response = Client::new(DONE_WITHIN).post_json(&url, &json!({})).await?;
+    ensure!(response.status.is_success(), "{url}: {}", response.text());
+    Ok(())
 }
 
 /// Waits until the node leads a shard and no move is in progress.
@@ -128,7 +128,7 @@ async fn wait_until(
     loop {
         let report: ClusterReport = observe::get_json(client, &format!("{url}/api/v1/nodes")).await?;
         let snapshot = ReplicationHealth::fetch(client, &cluster.urls(), 16, 3).await?;
-        if condition(admin::member(&report, node)?, &snapshot) {
+        if report.nodes.iter().any(|member| member.node == NodeId(node) && condition(member, &snapshot)) {
             return Ok(());
         }
         if Instant::now() >= deadline {

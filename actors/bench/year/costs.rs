@@ -15,7 +15,7 @@ use super::cluster::{REHOME_AFTER, YearCluster};
 use super::history::{HOUR, History};
 use super::query::{ALL_PODS, Expected, HistoryQuery};
 use super::{Measurer, days, medians, milliseconds};
-use crate::bench::BenchReport;
+use crate::BenchReport;
 
 /// The factor by which a cost may grow with ten times the history.
 const GROWTH_MAX: f64 = 1.25;

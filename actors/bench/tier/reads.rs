@@ -8,7 +8,7 @@ use millpond_store::ListedObject;
 use super::bucket::BenchBucket;
 use super::cluster::TierCluster;
 use super::month::Month;
-use crate::bench::{BenchReport, quantile};
+use crate::{BenchReport, quantile};
 
 /// The number of trace ids that are searched for. Every other one only fills the cache.
 pub(super) const TRACE_IDS: usize = 80;

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, interval, sleep, timeout};
 
 use super::{Args, BenchReport, KafkaCluster, NANOS_PER_MILLI, accepted, message, take_bytes};
-use crate::bench::{ATTEMPT_TIMEOUT, quantile};
+use crate::{ATTEMPT_TIMEOUT, quantile};
 
 /// Target for the p99 delay, in milliseconds.
 const DELAY_MILLIS_MAX: f64 = 50.0;

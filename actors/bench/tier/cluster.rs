@@ -9,8 +9,8 @@ use millpond_testbed::observe::Metrics;
 use tokio::time::sleep;
 
 use super::bucket::BenchBucket;
-use crate::bench::settle::{NodeDataSize, wait_until_idle};
-use crate::bench::{READY_TIMEOUT, ScratchDir};
+use crate::settle::{NodeDataSize, wait_until_idle};
+use crate::{READY_TIMEOUT, ScratchDir};
 
 /// Longer than a node's own timeout for a query, so that the node's error arrives first.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(75);

@@ -14,8 +14,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::cluster::TierCluster;
-use crate::bench::READY_TIMEOUT;
-use crate::bench::wide_records::{WideRecordGenerator, selectors};
+use crate::READY_TIMEOUT;
+use crate::wide_records::{WideRecordGenerator, selectors};
 
 pub(super) const DAYS: i64 = 30;
 const DAY: i64 = 86_400_000_000_000;

@@ -17,8 +17,8 @@ use millpond_testbed::kafka::batch;
 use tokio::time::{Instant, sleep};
 
 use super::{Args, BenchReport, KafkaCluster, NANOS_PER_MILLI, accepted, message, take_bytes};
-use crate::bench::READY_TIMEOUT;
-use crate::bench::protocols::wait_until_sealed;
+use crate::READY_TIMEOUT;
+use crate::protocols::wait_until_sealed;
 
 /// Target in MB of lines per CPU second of the node.
 const RATE_MIN: f64 = 100.0;

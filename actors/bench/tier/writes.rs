@@ -16,7 +16,7 @@ use tokio::time::{Instant, interval, sleep};
 use super::bucket::BenchBucket;
 use super::cluster::{POLL_INTERVAL, TierCluster};
 use super::month::{ALL_STREAMS, FAILURE, Month};
-use crate::bench::{BenchReport, READY_TIMEOUT, quantile};
+use crate::{BenchReport, READY_TIMEOUT, quantile};
 
 pub(super) const PUSHES_PER_SECOND: u32 = 100;
 pub(super) const RECORDS_PER_PUSH: usize = 10;

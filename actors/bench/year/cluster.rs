@@ -15,7 +15,7 @@ use millpond_testbed::observe::{self, Metrics};
 use tokio::time::{sleep, timeout};
 
 use super::history::{PODS, SHARDS, pod_labels};
-use crate::bench::READY_TIMEOUT;
+use crate::READY_TIMEOUT;
 
 /// How long leaders keep their Raft logs for an absent node. With three nodes, its replicas have nowhere to move.
 pub(super) const REHOME_AFTER: Duration = Duration::from_secs(2);

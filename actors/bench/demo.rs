@@ -4,16 +4,16 @@
 //! With more nodes than the replication factor, the killed node can stay down. The demo then waits until its replicas are rebuilt on the
 //! other nodes.
 
-/// Like `say!`, but ignores errors. The demo continues if standard output is closed, because its exit code still reports the result.
+/// Like `println!`, but ignores errors. The demo continues if standard output is closed, because its exit code still reports the result.
 macro_rules! output {
-    ($($text:tt)*) => { drop(say!($($text)*)) };
+    ($($text:tt)*) => { drop(writeln!(std::io::stdout().lock(), $($text)*)) };
 }
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
@@ -77,7 +77,7 @@ With --lose-node, the killed node is not restarted. After 5 s its replicas are r
 before the records are read back.
 
 Exit codes: 0 no record is missing, duplicated or altered (and, with --lose-node, no shard is under-replicated), 1 otherwise."#)]
-pub(crate) struct Args {
+pub struct Args {
     /// File of lines to send repeatedly: plain text or NDJSON, optionally compressed (.gz, .zst)
     #[arg(long, value_name = "FILE")]
     input: Option<PathBuf>,
@@ -116,7 +116,7 @@ struct DemoDir {
     temporary: bool,
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+pub async fn run(args: Args) -> Result<ExitCode> {
     ensure!(!args.lose_node || args.nodes > 3, "--lose-node requires at least 4 nodes: add --nodes 4");
     let dir = create_demo_dir(&args)?;
     let kept = || format!("configuration, data and logs are in {}", dir.path.display());

@@ -9,7 +9,7 @@ mod clients;
 mod clock;
 mod cost;
 mod data_set;
-pub(crate) mod demo;
+pub mod demo;
 mod drain;
 mod failover;
 mod fill;
@@ -97,7 +97,7 @@ const MEMORY_MAX_MB: f64 = (400 << 20) as f64 / 1e6;
 
 The nodes run as child processes on free ports of 127.0.0.1. Use a release build. The load generator shares the host with the
 nodes, but only the nodes' CPU time is reported."#)]
-pub(crate) struct Args {
+pub struct Args {
     #[command(subcommand)]
     bench: BenchSubcommand,
 }
@@ -162,7 +162,7 @@ struct CommonBenchArgs {
     input: Option<PathBuf>,
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+pub async fn run(args: Args) -> Result<ExitCode> {
     let is_strict = matches!(&args.bench, BenchSubcommand::Query(args) if args.strict);
     let (report, json) = match args.bench {
         BenchSubcommand::Ingest(args) => (ingest::run(&args).await?, args.common.json),

@@ -10,7 +10,7 @@ use millpond_testbed::encoders::{IngestWireFormat, SampleRecord};
 use millpond_testbed::kafka::batch;
 
 use super::{Args, BenchReport, KafkaCluster, NANOS_PER_MILLI, accepted, message, take_bytes};
-use crate::bench::protocols::{COST_RATIO_MAX, wait_until_sealed};
+use crate::protocols::{COST_RATIO_MAX, wait_until_sealed};
 
 /// The lines in a request, in KiB: about the default batch sizes of librdkafka and of Java's client.
 const REQUEST_KIB: [usize; 2] = [900, 16];
