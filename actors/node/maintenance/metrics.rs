@@ -1,6 +1,5 @@
 //! Metrics of tiering, deletes and erasure.
 
-use millpond_core::retention::AcceptedRetention;
 use prometheus_client::metrics::counter::Counter;
 
 use super::StorageHandle;
@@ -68,15 +67,15 @@ pub fn register(storage: &StorageHandle) {
         Some(u64::from(progress.tier_error().is_some()))
     });
     let retention = state.clone();
-    metrics.gauge(
-        "retention_pending",
-        "1 while removal waits after stricter retention limits or a jump of the clocks",
-        move || {
-            let is_pending =
-                |accepted: AcceptedRetention| accepted.pending.is_some() || accepted.pending_jump().is_some();
-            Some(u64::from(retention.time().accepted_retention().is_some_and(is_pending)))
-        },
-    );
+    metrics.gauge("retention_pending", "1 while stricter retention limits or a jump of the clocks wait", move || {
+        let accepted = retention.time().accepted_retention();
+        Some(u64::from(accepted.is_some_and(|it| it.pending.is_some() || it.pending_jump().is_some())))
+    });
+    let recovered = state.clone();
+    metrics.gauge("recovered_timestamp_seconds", "When `millpond recover` made this cluster, or 0", move || {
+        let recoveries = recovered.cluster().borrow().catalogue().recoveries().ok()?;
+        Some(recoveries.last().map_or(0, |last| seconds(last.at)))
+    });
     let deletes = state.clone();
     metrics.gauge("deletes_pending", "Delete requests whose records are not gone yet", move || {
         Some(deletes.deletes().active().ok()?.open as u64)
