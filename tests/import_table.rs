@@ -78,7 +78,7 @@ const NODE: &[Rule] = &[
     ("runtime::host", "runtime::clock runtime::env"),
     ("security::tls", "runtime::env runtime::metrics runtime::supervision runtime::timestamp"),
     ("boot::preflight", "runtime::host security::issuers security::secrets security::tls"),
-    ("context::messages", "peers::links shards::state_machine"),
+    ("context::messages", "peers::links runtime::supervision shards::state_machine"),
     ("peers::transport", "peers::links runtime::env runtime::supervision security::tls"),
     ("context::state", "context::messages runtime::clock runtime::metrics runtime::supervision"),
     ("health", "context::state runtime::env runtime::metrics runtime::supervision"),
@@ -124,7 +124,7 @@ const NODE: &[Rule] = &[
     ),
     ("http::common", "context http::error metadata runtime::supervision"),
     ("ingest::handler", "context http::error ingest runtime::env"),
-    ("status", "context context::state maintenance metadata peers::call runtime::supervision"),
+    ("status", "context maintenance metadata peers::call runtime::supervision"),
     (
         "deletes",
         "backup context::messages context::state maintenance metadata shards::state_machine shards::wal_writer tier",

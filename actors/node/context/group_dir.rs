@@ -12,7 +12,7 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use crate::context::messages::ReplicaMessage;
 use crate::runtime::env::{Env, ThreadPoolKind};
-use crate::runtime::supervision::{SelfRef, on_panic};
+use crate::runtime::supervision::{ActorError, SelfRef, on_panic};
 
 /// The queue that serializes file work in one Raft group's directory. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -77,14 +77,14 @@ impl GroupDirQueue {
         self.enqueue(env, ThreadPoolKind::Files, Box::new(move || run_and_reply(&waiting, panicked, work)));
     }
 
-    /// Runs `work` on a worker thread and returns its result, with an error as text. Also fails if it panicked, or if the waiting actor
+    /// Runs `work` on a worker thread and returns its result. Also fails if it panicked, or if the waiting actor
     /// stopped or restarted before it began.
-    pub async fn run_and_wait<M: Send + 'static, T: Send + 'static, E: ToString + Send + 'static>(
+    pub async fn run_and_wait<M: Send + 'static, T: Send + 'static, E: Into<ActorError> + Send + 'static>(
         &self,
         env: &Env,
         waiting: &SelfRef<M>,
         work: impl FnOnce(&dyn Disk) -> Result<T, E> + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, ActorError> {
         let (waiting, disk) = (waiting.clone(), Arc::clone(&env.disk));
         let (done, outcome) = oneshot::channel();
         let job = move || {
@@ -94,7 +94,7 @@ impl GroupDirQueue {
             }
         };
         self.enqueue(env, ThreadPoolKind::Files, Box::new(job));
-        outcome.await.map_err(|_| "a file operation panicked".to_owned())?.map_err(|error| error.to_string())
+        outcome.await.map_err(|_| "a file operation panicked")?.map_err(Into::into)
     }
 
     /// Queues a job for the Raft group's directory. Jobs reach the thread pool one at a time, in arrival order.

@@ -170,7 +170,7 @@ impl Worker {
             .of(shard)
             .run_and_wait(&self.context().env, &self.myself, work)
             .await
-            .map_err(JobError::Failed)
+            .map_err(JobError::failed)
     }
 
     /// Asks the scrubber to check the local segment with this offset, which could not be read. It may also have been compacted meanwhile.

@@ -79,17 +79,17 @@ pub(super) fn record_generations(
     registry: &mut NodeMetadataFile,
     generations: StaleDataDirDetector,
     replicas_as_of: Option<i64>,
-) -> Result<StaleDataDirDetector, String> {
-    let stored = StoredDataDirGenerations::read(registry).map_err(|error| error.to_string())?;
+) -> Result<StaleDataDirDetector, ActorError> {
+    let stored = StoredDataDirGenerations::read(registry)?;
     let stored = StoredDataDirGenerations { ages: generations, replicas_as_of, ..stored };
-    stored.write(registry).map_err(|error| error.to_string())?;
+    stored.write(registry)?;
     Ok(stored.ages)
 }
 
 /// Records this node's cluster membership and blocks until it is durable.
-pub(super) fn record_formation(registry: &mut NodeMetadataFile, belonging: &JoinRecord) -> Result<(), String> {
-    let stored = StoredIdentity::read(registry).map_err(|error| error.to_string())?;
+pub(super) fn record_formation(registry: &mut NodeMetadataFile, belonging: &JoinRecord) -> Result<(), ActorError> {
+    let stored = StoredIdentity::read(registry)?;
     let mut stored = stored.ok_or("the registry contains no node identity")?;
     stored.identity.belongs = Some(belonging.clone());
-    stored.write(registry).map_err(|error| error.to_string())
+    stored.write(registry)
 }

@@ -65,11 +65,11 @@ pub enum MetadataMessage {
     /// The metadata group applied an entry, so the membership may have changed.
     ClusterChanged,
     /// The result of writing to disk which cluster this node has joined.
-    FormationPersisted(Result<JoinRecord, String>),
+    FormationPersisted(Result<JoinRecord, ActorError>),
     /// The result of persisting the generation counters, which detect a data directory restored from an older copy.
-    GenerationsPersisted(Result<StaleDataDirDetector, String>),
+    GenerationsPersisted(Result<StaleDataDirDetector, ActorError>),
     /// The result of marking the data directory as a stale copy, to be moved aside at the next start. `Ok` holds the reason.
-    QuarantinePersisted(Result<String, String>),
+    QuarantinePersisted(Result<String, ActorError>),
     /// Another process with this node's id may have been reported.
     DuplicateProcess,
     /// Triggers periodic work, such as proposing the command that forms the cluster.
@@ -190,7 +190,7 @@ impl Actor for MetadataSupervisor {
             MetadataMessage::QuarantinePersisted(outcome) => {
                 let (end, why) = match outcome {
                     Ok(why) => (ExitReason::StaleDataDir, why),
-                    Err(error) => (ExitReason::Wal, error),
+                    Err(error) => (ExitReason::Wal, error.to_string()),
                 };
                 state.arguments.context.env.halt.halt(end, &why);
             }
@@ -318,8 +318,8 @@ impl MetadataState {
     /// Writes to the node's local key-value file on a worker thread, and sends the result back to this actor.
     fn write<T: Send + 'static>(
         &self,
-        message: fn(Result<T, String>) -> MetadataMessage,
-        write: impl FnOnce() -> Result<T, String> + Send + 'static,
+        message: fn(Result<T, ActorError>) -> MetadataMessage,
+        write: impl FnOnce() -> Result<T, ActorError> + Send + 'static,
     ) {
         self.arguments.context.env.blocking.run(ThreadPoolKind::Control, self.myself.job(move || message(write())));
     }
@@ -346,7 +346,7 @@ impl MetadataState {
         });
     }
 
-    fn on_generations_persisted(&mut self, outcome: Result<StaleDataDirDetector, String>) {
+    fn on_generations_persisted(&mut self, outcome: Result<StaleDataDirDetector, ActorError>) {
         self.storing = false;
         match outcome {
             Ok(generations) => {

@@ -127,12 +127,12 @@ struct BundlingPass {
 enum BundlingFailure {
     /// The segment that starts at this offset is damaged, or was deleted meanwhile.
     Unreadable(Offset),
-    Other(String),
+    Other(ActorError),
 }
 
-impl From<String> for BundlingFailure {
-    fn from(why: String) -> Self {
-        Self::Other(why)
+impl<E: Into<ActorError>> From<E> for BundlingFailure {
+    fn from(why: E) -> Self {
+        Self::Other(why.into())
     }
 }
 
@@ -183,7 +183,7 @@ impl BundlingPass {
     /// Writes a bundle and offers it to the replica.
     async fn bundle(&mut self, segments: Vec<Arc<SegmentHandle>>) -> Result<(), BundlingFailure> {
         let (shard, context, started) = (self.arguments.shard, &self.arguments.context, Instant::now());
-        context.state.disk().check_space().map_err(|error| error.to_string())?;
+        context.state.disk().check_space()?;
         let metas: Vec<SegmentMeta> = segments.iter().map(|segment| *segment.meta()).collect();
         let mut writer = BundleWriter::new(shard, metas);
         for (number, segment) in segments.iter().enumerate() {
@@ -228,12 +228,12 @@ impl BundlingPass {
         match outcome.ok_or_else(|| "indexing a segment panicked".to_owned())? {
             Ok(read) => Ok(read),
             Err(StateMachineError::Segment(error)) if error.is_damage() => Err(BundlingFailure::Unreadable(from)),
-            Err(error) => Err(error.to_string().into()),
+            Err(error) => Err(error.into()),
         }
     }
 
     /// Adds the unsaved bundles to the newest snapshot. That changes its hash, so it waits while another node is fetching the snapshot.
-    async fn save(&mut self) -> Result<(), String> {
+    async fn save(&mut self) -> Result<(), ActorError> {
         let (shard, transfers) = (self.arguments.shard, &self.arguments.context.transfers);
         if self.unsaved.is_empty() || transfers.leases().has_lease_on(transfers.now(), shard) {
             return Ok(());
@@ -247,7 +247,7 @@ impl BundlingPass {
     async fn with_dir_lock<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Disk) -> Result<T, StateMachineError> + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, ActorError> {
         let BundlerArguments { dir, context, .. } = &self.arguments;
         dir.run_and_wait(&context.env, &self.myself, work).await
     }

@@ -62,7 +62,7 @@ pub enum ShardsMessage {
     /// Retries writing the local replica list.
     RetrySave,
     /// The deletion of a removed replica's files ended. `Ok(false)` means that some remain because a peer is still fetching them.
-    FilesDeleted(ShardId, Result<bool, String>),
+    FilesDeleted(ShardId, Result<bool, ActorError>),
 }
 
 /// The actor that starts, stops and supervises the shard replicas of a node.
@@ -322,12 +322,9 @@ impl ShardsState {
                     let _ = self.context.log_writer.cast(WalWriterMessage::Forget { shard, replica });
                 }
                 let disk = Arc::clone(&self.context.env.disk);
-                let panicked = ShardsMessage::FilesDeleted(shard, Err("deleting the files panicked".to_owned()));
+                let panicked = ShardsMessage::FilesDeleted(shard, Err("deleting the files panicked".into()));
                 self.context.group_dirs.of(shard).run_for(&self.context.env, &self.myself, panicked, move || {
-                    ShardsMessage::FilesDeleted(
-                        shard,
-                        snapshot_transfer::clear(&*disk, shard).map_err(|error| error.to_string()),
-                    )
+                    ShardsMessage::FilesDeleted(shard, snapshot_transfer::clear(&*disk, shard).map_err(Into::into))
                 });
             }
         }
@@ -335,12 +332,12 @@ impl ShardsState {
     }
 
     /// Handles the result of deleting a removed replica's files. Schedules a retry if that failed or a peer is still fetching some.
-    fn files_deleted(&mut self, shard: ShardId, outcome: Result<bool, String>) {
+    fn files_deleted(&mut self, shard: ShardId, outcome: Result<bool, ActorError>) {
         let Some(running) = self.replicas.get_mut(&shard).filter(|running| running.phase == ReplicaRunPhase::Deleting)
         else {
             return;
         };
-        if outcome == Ok(true) {
+        if matches!(outcome, Ok(true)) {
             self.replicas.remove(&shard);
             return;
         }

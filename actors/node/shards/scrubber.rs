@@ -51,13 +51,13 @@ pub enum ScrubberMessage {
     /// Starts a scrub round, which checks every file of the replica for corruption.
     Round,
     /// A scrub round ended, with the number of bytes read.
-    RoundEnded(Result<u64, String>),
+    RoundEnded(Result<u64, ActorError>),
     /// Checks a file and repairs it if it is damaged.
     Check(SuspectFile),
     /// Checking a file found corruption, and its repair is starting.
     Damaged(FileDamage),
     /// Checking one file for corruption, including any repair, has ended.
-    CheckEnded(SuspectFile, Result<FileCheckResult, String>),
+    CheckEnded(SuspectFile, Result<FileCheckResult, ActorError>),
     /// Another node's replica has different records at these offsets.
     Diverges(NodeId, (Offset, Offset)),
 }
@@ -199,7 +199,7 @@ impl ScrubberState {
         }
     }
 
-    fn checked(&mut self, suspect: SuspectFile, outcome: Result<FileCheckResult, String>) {
+    fn checked(&mut self, suspect: SuspectFile, outcome: Result<FileCheckResult, ActorError>) {
         self.check = None;
         if self.checked.len() < limits::SUSPECTS_MAX {
             self.checked.insert(suspect, Instant::now());
@@ -257,7 +257,7 @@ impl ScrubWorker {
     async fn with_dir_lock<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Disk, ShardId) -> Result<T, FileError> + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, ActorError> {
         let ScrubberArguments { shard, ref dir, ref context } = self.arguments;
         dir.run_and_wait(&context.env, &self.myself, move |disk| work(disk, shard)).await
     }
@@ -270,12 +270,14 @@ impl ScrubWorker {
         homes.into_iter().filter(|node| *node != context.env.node).take(limits::TRANSFER_SOURCES_MAX).collect()
     }
 
-    async fn manifest(&self, node: NodeId, keep: bool, scope: ManifestScope) -> Result<SnapshotManifest, String> {
+    async fn manifest(&self, node: NodeId, keep: bool, scope: ManifestScope) -> Result<SnapshotManifest, ActorError> {
         let request = ManifestRequest { shard: self.arguments.shard, keep, scope };
-        manifest::fetch(&self.arguments.context, node, request).await.map_err(|error| format!("node {node}: {error}"))
+        manifest::fetch(&self.arguments.context, node, request)
+            .await
+            .map_err(|error| format!("node {node}: {error}").into())
     }
 
-    async fn check(&self, suspect: SuspectFile) -> Result<FileCheckResult, String> {
+    async fn check(&self, suspect: SuspectFile) -> Result<FileCheckResult, ActorError> {
         match suspect {
             SuspectFile::Snapshot => self.check_snapshot().await,
             SuspectFile::Segment(offset) => self.check_segment(offset).await,
@@ -287,7 +289,7 @@ impl ScrubWorker {
         let _ = self.myself.cast(ScrubberMessage::Damaged(damage.clone()));
     }
 
-    async fn check_segment(&self, offset: Offset) -> Result<FileCheckResult, String> {
+    async fn check_segment(&self, offset: Offset) -> Result<FileCheckResult, ActorError> {
         match self.with_dir_lock(move |disk, shard| repair::check_segment(disk, shard, offset)).await? {
             SegmentHealth::Unreferenced => Ok(FileCheckResult::NothingToRepair),
             SegmentHealth::Intact(meta) => Ok(FileCheckResult::Intact(meta)),
@@ -313,7 +315,7 @@ impl ScrubWorker {
         }
     }
 
-    async fn check_snapshot(&self) -> Result<FileCheckResult, String> {
+    async fn check_snapshot(&self) -> Result<FileCheckResult, ActorError> {
         let files = self.with_dir_lock(|disk, shard| Ok(scrub_targets(disk, shard)?)).await?;
         let Some((index, damage)) = files.damaged else { return Ok(FileCheckResult::NothingToRepair) };
         self.damaged(&damage);
@@ -337,14 +339,14 @@ impl ScrubWorker {
     }
 
     /// Fetches a newer snapshot and its segments, for the replica to restart from.
-    async fn fetch_newer_snapshot(&self, damaged: RaftIndex) -> Result<(), String> {
+    async fn fetch_newer_snapshot(&self, damaged: RaftIndex) -> Result<(), ActorError> {
         let ScrubberArguments { shard, context, .. } = &self.arguments;
         let (notify, message) = oneshot::channel();
         let reply = SnapshotFetchReply::new(move |outcome| drop(notify.send(outcome)));
         let ask = SnapshotFetcherMessage::Fetch { at_least: damaged, sources: self.sources(), reply };
         // If the snapshot fetcher is not running, the request is dropped, which reports the download as failed.
         let _ = fetcher_address(context, *shard).cast(ask);
-        message.await.map_err(|_| "the transfer was interrupted".to_owned())?.map(|_| ())
+        message.await.map_err(|_| "the transfer was interrupted")?.map(|_| ())
     }
 
     /// If the local replica leads a shard, requests a seal so that all replicas write a new snapshot. Returns true if it did.
@@ -357,8 +359,8 @@ impl ScrubWorker {
     }
 
     /// Replaces a damaged file with an intact one from any node that has it.
-    async fn fetch_replacement(&self, wanted: DamagedFile) -> Result<Vec<SegmentMeta>, String> {
-        let mut failed = "there is no other node to copy from".to_owned();
+    async fn fetch_replacement(&self, wanted: DamagedFile) -> Result<Vec<SegmentMeta>, ActorError> {
+        let mut failed = "there is no other node to copy from".into();
         for round in 0..limits::TRANSFER_ROUNDS_MAX {
             if round > 0 {
                 sleep(limits::TRANSFER_RETRY).await;
@@ -373,7 +375,7 @@ impl ScrubWorker {
         Err(failed)
     }
 
-    async fn fetch_replacement_from(&self, node: NodeId, wanted: &DamagedFile) -> Result<Vec<SegmentMeta>, String> {
+    async fn fetch_replacement_from(&self, node: NodeId, wanted: &DamagedFile) -> Result<Vec<SegmentMeta>, ActorError> {
         let manifest = self.manifest(node, true, ManifestScope::default()).await?;
         let offers = replacements(node, &manifest, wanted)?;
         let _slot =
@@ -387,19 +389,19 @@ impl ScrubWorker {
                     let install = move |disk: &dyn Disk, shard| repair::install_snapshot(disk, shard, position, fits);
                     return match self.with_dir_lock(install).await? {
                         RepairOutcome::Done(()) => Ok(Vec::new()),
-                        RepairOutcome::Rejected(why) => Err(format!("from node {node}: {why}")),
+                        RepairOutcome::Rejected(why) => Err(format!("from node {node}: {why}").into()),
                     };
                 }
             }
         }
         match self.with_dir_lock(move |disk, shard| repair::install_segments(disk, shard, &segments)).await? {
             RepairOutcome::Done(segments) => Ok(segments),
-            RepairOutcome::Rejected(why) => Err(format!("from node {node}: {why}")),
+            RepairOutcome::Rejected(why) => Err(format!("from node {node}: {why}").into()),
         }
     }
 
     /// Downloads a replacement file from another node, next to the damaged files that it will replace.
-    async fn download(&self, node: NodeId, lease: u64, offer: &ReplacementFile) -> Result<(), String> {
+    async fn download(&self, node: NodeId, lease: u64, offer: &ReplacementFile) -> Result<(), ActorError> {
         let context = &self.arguments.context;
         let name = repair::replacement_name(&offer.name());
         let progress = context.transfers.progress().begin(self.arguments.shard, TransferKind::Repair);
@@ -407,9 +409,9 @@ impl ScrubWorker {
             progress.update(node, request.offset, offer.bytes());
             sleep(context.transfers.reserve(u64::from(request.length))).await;
             let call = context.links.call(node, RpcMethod::Chunk, request.encode(), limits::TRANSFER_CHUNK_DEADLINE);
-            let piece = call.await.map_err(|error| error.to_string())?;
+            let piece = call.await?;
             if piece.len() != request.length as usize {
-                return Err(format!("node {node} sent {} bytes instead of {}", piece.len(), request.length));
+                return Err(format!("node {node} sent {} bytes instead of {}", piece.len(), request.length).into());
             }
             context.metrics.of::<TransferMetrics>().transferred("fetched", piece.len() as u64);
             let (name, bytes, offset) = (name.clone(), offer.bytes(), request.offset);

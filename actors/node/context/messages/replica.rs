@@ -15,13 +15,14 @@ use ractor::RpcReplyPort;
 use serde::{Deserialize, Serialize};
 
 use super::append::AppendReply;
+use crate::runtime::supervision::ActorError;
 use crate::shards::state_machine::{RestoredSnapshot, StateMachine, StateMachineError, StatePreview, WrittenSegments};
 
 pub enum ReplicaMessage {
     /// Advances Raft's logical clock by `TICKS_AT_ONCE` ticks.
     Tick,
     /// The replica has finished loading its snapshot at startup, or found that there is none.
-    Restored(Result<(Box<StateMachine>, Option<RestoredSnapshot>), String>),
+    Restored(Result<(Box<StateMachine>, Option<RestoredSnapshot>), ActorError>),
     /// The Raft log was loaded from the WAL. It includes all writes from earlier runs of this replica actor.
     Opened {
         /// Identifies which start of the replica actor opened the Raft log. It changes when the actor restarts.
@@ -92,7 +93,7 @@ pub enum ReplicaMessage {
         outcome: Result<(), StateMachineError>,
     },
     /// A snapshot transfer ended.
-    SnapshotFetched(Result<InstalledSnapshot, String>),
+    SnapshotFetched(Result<InstalledSnapshot, ActorError>),
     /// Retries a snapshot transfer, if it is still needed.
     RetrySnapshotFetch {
         /// The leader that offered the snapshot.

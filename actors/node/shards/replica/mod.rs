@@ -293,13 +293,13 @@ impl ReplicaState {
         dir.run(env, ThreadPoolKind::Files, &self.myself, "reading the snapshot", move || {
             let restored =
                 StateMachine::restore(opener).map(|(state_machine, origin)| (Box::new(state_machine), origin));
-            ReplicaMessage::Restored(restored.map_err(|error| error.to_string()))
+            ReplicaMessage::Restored(restored.map_err(Into::into))
         });
     }
 
     fn restored(
         &mut self,
-        outcome: Result<(Box<StateMachine>, Option<RestoredSnapshot>), String>,
+        outcome: Result<(Box<StateMachine>, Option<RestoredSnapshot>), ActorError>,
     ) -> Result<(), ActorError> {
         let (state_machine, origin) = outcome.map_err(|error| format!("cannot read the snapshot: {error}"))?;
         if let StateMachine::Metadata(metadata) = &*state_machine {

@@ -56,7 +56,10 @@ impl ReplicaState {
     }
 
     /// Handles the result of a snapshot download.
-    pub(super) fn snapshot_fetched(&mut self, outcome: Result<InstalledSnapshot, String>) -> Result<(), ActorError> {
+    pub(super) fn snapshot_fetched(
+        &mut self,
+        outcome: Result<InstalledSnapshot, ActorError>,
+    ) -> Result<(), ActorError> {
         let Some(copying) = self.snapshot_fetch.filter(|copying| copying.started) else { return Ok(()) };
         let needed = |position| self.core.as_ref().is_some_and(|core| core.install_hard_state(position).is_some());
         match outcome {

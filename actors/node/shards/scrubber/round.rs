@@ -12,6 +12,7 @@ use millpond_core::transfer::wire::ManifestScope;
 use tokio::time::{Instant, sleep};
 
 use super::{ScrubWorker, ScrubberMessage, SuspectFile};
+use crate::runtime::supervision::ActorError;
 use crate::shards::metrics::ScrubMetrics;
 
 /// The progress of a round.
@@ -23,13 +24,13 @@ struct RoundProgress {
     has_position: bool,
     bytes: u64,
     /// The first failure that is not damage. The round continues with the next file.
-    failed: Option<String>,
+    failed: Option<ActorError>,
 }
 
 impl ScrubWorker {
     /// Checks every file of the replica for corruption and returns the number of bytes read. If `clear` is set, no repair is running, and
     /// unfinished downloads are deleted first.
-    pub(super) async fn scrub_all_files(&self, clear: bool) -> Result<u64, String> {
+    pub(super) async fn scrub_all_files(&self, clear: bool) -> Result<u64, ActorError> {
         let list = move |disk: &dyn Disk, shard: ShardId| {
             if clear {
                 repair::remove_replacements(disk, shard)?;

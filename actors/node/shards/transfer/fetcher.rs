@@ -60,19 +60,19 @@ pub enum SnapshotFetcherMessage {
 /// The reply handle for a snapshot download. If it is dropped unused, it reports an error.
 pub struct SnapshotFetchReply(Option<FetchCallback>);
 
-type FetchCallback = Box<dyn FnOnce(Result<InstalledSnapshot, String>) + Send>;
+type FetchCallback = Box<dyn FnOnce(Result<InstalledSnapshot, ActorError>) + Send>;
 
 impl SnapshotFetchReply {
     /// Replies through a callback, which is called once and must not block.
-    pub fn new(notify: impl FnOnce(Result<InstalledSnapshot, String>) + Send + 'static) -> Self {
+    pub fn new(notify: impl FnOnce(Result<InstalledSnapshot, ActorError>) + Send + 'static) -> Self {
         Self(Some(Box::new(notify)))
     }
 
-    fn send(mut self, outcome: Result<InstalledSnapshot, String>) {
+    fn send(mut self, outcome: Result<InstalledSnapshot, ActorError>) {
         self.send_once(outcome);
     }
 
-    fn send_once(&mut self, outcome: Result<InstalledSnapshot, String>) {
+    fn send_once(&mut self, outcome: Result<InstalledSnapshot, ActorError>) {
         if let Some(notify) = self.0.take() {
             notify(outcome);
         }
@@ -87,7 +87,7 @@ impl fmt::Debug for SnapshotFetchReply {
 
 impl Drop for SnapshotFetchReply {
     fn drop(&mut self) {
-        self.send_once(Err("the transfer was interrupted or replaced by another request".to_owned()));
+        self.send_once(Err("the transfer was interrupted or replaced by another request".into()));
     }
 }
 
@@ -193,7 +193,7 @@ impl SnapshotFetcherState {
         sources.retain(|source| *source != self.arguments.context.env.node);
         sources.truncate(limits::TRANSFER_SOURCES_MAX);
         if sources.is_empty() {
-            return reply.send(Err("there is no other node to copy from".to_owned()));
+            return reply.send(Err("there is no other node to copy from".into()));
         }
         let request = SnapshotFetchRequest { at_least, sources, reply };
         match &mut self.running {
@@ -264,7 +264,7 @@ impl SnapshotFetcherState {
             }
             Effect::RequestManifest { ticket, source, scope } => self.request_manifest(ticket, source, scope),
             Effect::RequestChunk { request, .. } if !self.has_room_for(&request) => {
-                self.end(Err("the disk is full".to_owned()))
+                self.end(Err("the disk is full".into()))
             }
             Effect::RequestChunk { ticket, source, request } => self.request_chunk(ticket, source, request),
             Effect::Append { ticket, name, bytes, offset, chunk_data } => {
@@ -288,7 +288,7 @@ impl SnapshotFetcherState {
                 });
             }
             Effect::Completed(arrived) => self.end(Ok(arrived)),
-            Effect::Failed { why } => self.end(Err(why)),
+            Effect::Failed { why } => self.end(Err(why.into())),
         }
     }
 
@@ -332,7 +332,7 @@ impl SnapshotFetcherState {
         });
     }
 
-    fn end(&mut self, outcome: Result<InstalledSnapshot, String>) {
+    fn end(&mut self, outcome: Result<InstalledSnapshot, ActorError>) {
         let Some(running) = self.running.take() else { return };
         let (shard, metrics) = (self.arguments.shard, self.arguments.context.metrics.of::<TransferMetrics>());
         match &outcome {

@@ -239,7 +239,7 @@ pub(crate) fn verified_snapshot_index(disk: &LossyDisk) -> Option<RaftIndex> {
 
 fn fetch(node: &Node, at_least: u64, sources: &[NodeId]) -> oneshot::Receiver<Result<InstalledSnapshot, String>> {
     let (notify, told) = oneshot::channel();
-    let reply = SnapshotFetchReply::new(move |outcome| drop(notify.send(outcome)));
+    let reply = SnapshotFetchReply::new(move |outcome| drop(notify.send(outcome.map_err(|error| error.to_string()))));
     let message = SnapshotFetcherMessage::Fetch { at_least: RaftIndex(at_least), sources: sources.to_vec(), reply };
     fetcher_address(&node.context, SHARD).cast(message).unwrap();
     told
