@@ -108,6 +108,15 @@ async fn deleted_messages_are_skipped_and_an_offset_that_retention_has_removed_i
         consume(&mut connection, TOPIC, 0).await.unwrap().iter().map(|found| found.offset).collect();
     assert_eq!(offsets, [0, 2]);
 
+    world.cluster.set_cluster_settings("[retention]\nage = \"1s\"\n").unwrap();
+    world.run(&["config", "reload", "--node", &world.url(1)]).await;
+    wait_until("queries hide the messages", WAIT_TIMEOUT, async || {
+        let found = world.query(1, r#"{kafka_topic="orders"}"#).await;
+        if found.is_empty() { Ok(()) } else { Err(format!("{found:?}")) }
+    })
+    .await;
+    assert_eq!(values(&mut connection, TOPIC).await, ["first", "last"], "a consumer would not return to them");
+
     world.cluster.set_cluster_settings("[retention]\nage = \"1s\"\nfree_after = \"0s\"\n").unwrap();
     world.run(&["config", "reload", "--node", &world.url(1)]).await;
     wait_until("the partition starts after the messages", WAIT_TIMEOUT, async || {

@@ -259,3 +259,19 @@ async fn records_expire_behind_one_that_a_wrong_clock_has_dated() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delete_that_a_wrong_clock_has_dated_is_erased_after_its_grace_period() {
+    let mut world = TestCluster::prepare_shards(1, 1, "", "[deletes]\ngrace = '1h'\n");
+    world.shift_clock(1, 60 * 24 * 3_600);
+    world.start_all().await;
+    world.run(&["delete", OLD, "--since", "1h", "--yes", "--node", &world.url(1)]).await;
+    world.cluster.set_cluster_settings("[deletes]\ngrace = '1s'\n").unwrap();
+    restart_ahead(&mut world, 0).await;
+    wait_until("the request is done", WAIT_TIMEOUT, || async {
+        let pending = metric(&world, 1, "millpond_deletes_pending").await;
+        let list = world.run(&["delete", "list", "--node", &world.url(1)]).await;
+        if pending == 0 && list.contains("done") { Ok(()) } else { Err(list) }
+    })
+    .await;
+}

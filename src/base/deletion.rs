@@ -4,13 +4,11 @@
 //! Hidden ──grace period──► Erasing ──no replica has the records──► Purging ──no log, cache or object has them──► Done
 //! ```
 
-use std::time::Duration;
-
 use crate::time::nanos;
 use serde::{Deserialize, Serialize};
 
 use crate::id::RaftIndex;
-use crate::limits::{CLOCK_STEP_MAX, TIMESTAMP_AHEAD_MAX};
+use crate::limits::TIMESTAMP_AHEAD_MAX;
 use crate::matcher::Matcher;
 
 /// Returns the newest timestamp that a stored record can have. A request without an end covers it, because senders' clocks may be ahead.
@@ -85,12 +83,6 @@ pub struct DeleteRequest {
 }
 
 impl DeleteRequest {
-    /// Returns true if the grace period is running at `time`. A request that was made after the clocks jumped from there has none running.
-    pub fn is_in_grace(&self, time: i64, grace: Duration) -> bool {
-        let began = self.erase_at.saturating_sub(nanos(grace.saturating_add(CLOCK_STEP_MAX)));
-        matches!(self.stage, DeleteStage::Hidden(_)) && (began..self.erase_at).contains(&time)
-    }
-
     /// Returns the records that queries must hide, or `None` once no segment has them.
     pub fn selection(&self) -> Option<&DeleteSelection> {
         match &self.stage {

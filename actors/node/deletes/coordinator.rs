@@ -2,9 +2,11 @@
 //!
 //! Every change names the version that it replaces, so a deposed leader or a concurrent cancellation cannot be overwritten.
 
+use std::collections::BTreeMap;
+
 use millpond_core::cluster::{ClusterState, StorageReports, Versioned};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
-use millpond_core::id::{ClusterVersion, ShardId};
+use millpond_core::id::{ClusterVersion, RaftIndex, ShardId};
 use millpond_core::limits;
 use tokio::time::Instant;
 
@@ -24,6 +26,8 @@ pub(crate) struct Coordinator {
     rules_checked: rules::RuleInputs,
     saver: DeleteSaver,
     started: Option<Instant>,
+    /// When this node first saw each hidden request, by its version.
+    hidden_since: BTreeMap<RaftIndex, Instant>,
     /// The last sign of a rollback, and when it was seen.
     rollback: Option<(Instant, String)>,
 }
@@ -77,14 +81,9 @@ impl Coordinator {
             .into_iter()
             .partition(|request| request.value.is_done());
         let now = worker.storage.now();
-        let grace = worker.context().config().cluster.deletes.grace.0;
-        let watched = worker.context().state.time().without_jumps(now);
-        open.retain(|request| !request.value.is_in_grace(watched, grace));
-        let is_due = |request: &Versioned<DeleteRequest>| {
-            matches!(request.value.stage, DeleteStage::Hidden(_)) && now >= request.value.erase_at
-        };
-        let mut outcome = if open.iter().any(is_due) { self.check_rollback(worker).await } else { Ok(()) };
-        open.retain(|request| outcome.is_ok() || !is_due(request));
+        self.retain_due(worker, &mut open, now);
+        let mut outcome = if open.iter().any(is_hidden) { self.check_rollback(worker).await } else { Ok(()) };
+        open.retain(|request| outcome.is_ok() || !is_hidden(request));
         for request in open {
             match self.next_stage(worker, cluster, &earlier, &request, now).await {
                 Ok(Some(stage)) => advance(worker, &request, stage).await.map_err(|error| error.to_string())?,
@@ -98,6 +97,22 @@ impl Coordinator {
             change_catalogue(worker.context(), oldest.remove()).await.map_err(|error| error.to_string())?;
         }
         outcome
+    }
+
+    /// Leaves out the requests whose grace period is running. If the clocks have jumped, it is measured on the monotonic clock.
+    fn retain_due(&mut self, worker: &Worker, open: &mut Vec<Versioned<DeleteRequest>>, now: i64) {
+        let (time, grace) = (worker.context().state.time(), worker.context().config().cluster.deletes.grace.0);
+        let (watched, earlier) = (time.without_jumps(now), std::mem::take(&mut self.hidden_since));
+        open.retain(|request| {
+            if !is_hidden(request) {
+                return true;
+            }
+            let since = earlier.get(&request.version).copied().unwrap_or_else(Instant::now);
+            self.hidden_since.insert(request.version, since);
+            let DeleteRequest { erase_at, created, .. } = request.value;
+            watched >= erase_at
+                || since.elapsed() >= grace && (now >= erase_at || time.is_from_wrong_clock(created, now))
+        });
     }
 
     /// Soon after a failure, this only repeats the error.
@@ -122,7 +137,7 @@ impl Coordinator {
         now: i64,
     ) -> Result<Option<DeleteStage>, String> {
         Ok(match &request.stage {
-            DeleteStage::Hidden(selection) if now >= request.erase_at => {
+            DeleteStage::Hidden(selection) => {
                 let fences = fence_all(worker.context(), *version, &request.tenant).await?;
                 let through = fences.iter().map(|fence| fence.position.index).collect();
                 Some(DeleteStage::Erasing { selection: selection.clone(), through })
@@ -140,10 +155,7 @@ impl Coordinator {
                 is_described(worker, |progress| progress.undescribed.contains(name))?
                     .then_some(DeleteStage::Done { at: now })
             }
-            DeleteStage::Hidden(_)
-            | DeleteStage::Erasing { .. }
-            | DeleteStage::Purging { .. }
-            | DeleteStage::Done { .. } => None,
+            DeleteStage::Erasing { .. } | DeleteStage::Purging { .. } | DeleteStage::Done { .. } => None,
         })
     }
 }
@@ -163,4 +175,8 @@ async fn advance(
     change_catalogue(worker.context(), request.replace(&DeleteRequest { stage, ..request.value.clone() })).await?;
     tracing::info!(name: "delete_advanced", id = request.name, tenant = request.value.tenant, stage = name, "delete request advanced");
     Ok(())
+}
+
+fn is_hidden(request: &Versioned<DeleteRequest>) -> bool {
+    matches!(request.value.stage, DeleteStage::Hidden(_))
 }

@@ -180,18 +180,16 @@ impl ShardReaderFactory {
     /// Retention uses this node's clock, clamped to the clocks of its peers. Shard time is unsuitable, because it does not advance on an
     /// idle shard and differs between the shards of one query.
     pub(super) fn hidden(&self, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
-        let now = self.context.state.time().clamped_now(self.context.env.clock.now());
-        self.hidden_by(&self.context.config().cluster.retention.policy(1), now, scope)
+        self.hidden_by(&self.context.config().cluster.retention.policy(1), scope)
     }
 
-    /// Like [`Self::hidden`], for a reader that never returns to an offset. It must not skip what a corrected mistake would show again.
+    /// Like [`Self::hidden`], for a reader by offset. It gets what `retention.age` has not removed yet, and then an error instead of a gap.
     pub(super) fn skipped(&self, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
-        let time = self.context.state.time();
-        let rules = RetentionPolicy { age: None, ..self.context.config().cluster.retention.policy(1) };
-        self.hidden_by(&rules, time.without_jumps(time.clamped_now(self.context.env.clock.now())), scope)
+        self.hidden_by(&RetentionPolicy { age: None, ..self.context.config().cluster.retention.policy(1) }, scope)
     }
 
-    fn hidden_by(&self, retention: &RetentionPolicy, now: i64, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
+    fn hidden_by(&self, retention: &RetentionPolicy, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
+        let now = self.context.state.time().clamped_now(self.context.env.clock.now());
         let cluster = self.context.state.cluster().borrow().clone();
         let request =
             |name: &str| scope.tenant.as_ref().is_none_or(|tenants| tenants.split('|').any(|request| request == name));
