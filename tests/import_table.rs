@@ -81,7 +81,7 @@ const NODE: &[Rule] = &[
     ("context::messages", "peers::links runtime::supervision shards::state_machine"),
     ("peers::transport", "peers::links runtime::env runtime::supervision security::tls"),
     ("context::state", "context::messages runtime::clock runtime::metrics runtime::supervision"),
-    ("health", "context::state runtime::env runtime::metrics runtime::supervision"),
+    ("disk_health", "context::state runtime::env runtime::metrics runtime::supervision"),
     ("shards::wal_writer", "context::messages context::state runtime::env runtime::metrics runtime::supervision"),
     ("tier", "context::state runtime::env runtime::metrics"),
     (
@@ -172,18 +172,18 @@ const NODE: &[Rule] = &[
     ),
     (
         "boot::node",
-        "alerts backup boot::reload context health http::auth http::server ingest::handler kafka maintenance \
+        "alerts backup boot::reload context disk_health http::auth http::server ingest::handler kafka maintenance \
          peers::transport query runtime::supervision security::audit security::issuers service",
     ),
     (
         "boot",
-        "boot::node context context::state health http::server listeners::port metadata peers::links \
+        "boot::node context context::state disk_health http::server listeners::port metadata peers::links \
          peers::transport runtime::clock runtime::env runtime::host runtime::supervision security::secrets \
          security::tls shards tier",
     ),
     (
         "recovery",
-        "backup boot health metadata runtime::env runtime::host runtime::supervision shards shards::state_machine \
+        "backup boot disk_health metadata runtime::env runtime::host runtime::supervision shards shards::state_machine \
          stores::ownership tier",
     ),
 ];

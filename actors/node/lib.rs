@@ -7,7 +7,7 @@ pub mod backup;
 pub mod boot;
 pub mod context;
 pub mod deletes;
-pub mod health;
+pub mod disk_health;
 pub mod http;
 pub mod ingest;
 pub mod kafka;

@@ -14,7 +14,7 @@ use millpond_core::storage::snapshot;
 use millpond_core::storage::wal::{Wal, WalOptions, WalRecoveryReport};
 
 use super::BootError;
-use crate::health::ballast::BallastedDisk;
+use crate::disk_health::ballast::BallastedDisk;
 use crate::metadata::{StoredDataDirGenerations, StoredIdentity};
 use crate::runtime::host::disk::DataDirDisk;
 use crate::shards::local_replicas::{LocalReplicaState, PersistedReplicaList};

@@ -27,7 +27,7 @@ use crate::context::memory::MemoryPools;
 use crate::context::state::NodeState;
 use crate::context::transfers::TransferCoordinator;
 use crate::context::{NodeContext, NodeHandles};
-use crate::health::timed_disk::Timed;
+use crate::disk_health::timed_disk::Timed;
 use crate::http::server::listener::ListenerSockets;
 use crate::http::server::runtimes::ConnectionRuntimes;
 use crate::listeners::port::{self, BoundPort};

@@ -15,7 +15,7 @@ use crate::backup::BackupHandle;
 use crate::boot::reload::ConfigReloader;
 use crate::context::NodeContext;
 use crate::context::registry::SharedRegistry;
-use crate::health::ballast::BallastedDisk;
+use crate::disk_health::ballast::BallastedDisk;
 use crate::http::auth::Authenticator;
 use crate::http::server::listener::ListenerSockets;
 use crate::http::server::service::HttpService;
@@ -78,7 +78,7 @@ impl Node {
 
         let services = vec![
             crate::shards::wal_writer::service::service(context, wal),
-            crate::health::service::service(context, disk),
+            crate::disk_health::service::service(context, disk),
             crate::security::tls::service::service(context, tls),
             crate::security::issuers::service::service(context, &issuers, listening.is_some()),
             crate::peers::service::service(context, transport, &metadata),

@@ -22,7 +22,7 @@ use millpond_core::storage::wal::RaftLogOp;
 use super::audit;
 use super::error::{RecoveryError, unless_missing};
 use super::survivor::Survivor;
-use crate::health::ballast;
+use crate::disk_health::ballast;
 use crate::metadata::{StoredDataDirGenerations, StoredIdentity};
 use crate::runtime::env::RandomSource as _;
 use crate::runtime::host::disk::DataDirDisk;

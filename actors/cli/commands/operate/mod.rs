@@ -3,7 +3,7 @@
 pub(crate) mod config;
 pub(crate) mod crash;
 pub(crate) mod node;
-pub(crate) mod node_check;
+pub(crate) mod probes;
 pub(crate) mod rebalance;
 pub(crate) mod replication;
 pub(crate) mod shard;

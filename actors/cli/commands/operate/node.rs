@@ -8,7 +8,7 @@ use clap::{Args as ClapArgs, Subcommand};
 use millpond_api::nodes::{ClusterReport, JoinCandidate, MemberReport, MemberState, MembershipStatus, NodeReport};
 use serde_json::json;
 
-use super::{node_check, shrink};
+use super::{probes, shrink};
 use crate::cluster::Request;
 use crate::cluster::admin::{ClusterChangeProgress, cluster, describe_move, member, post, print_result, wait};
 use crate::commands::{
@@ -56,7 +56,7 @@ enum Command {
 The ID of a removed node can never be reused."#)]
     Remove(NodeIdArgs),
     Shrink(shrink::Args),
-    Check(node_check::Args),
+    Check(probes::Args),
 }
 
 /// List the nodes, their replica and leader counts, and the replica moves in progress
@@ -148,7 +148,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Undrain(args) => undrain(&args).await?,
         Command::Remove(args) => remove(&args).await?,
         Command::Shrink(args) => shrink::run(&args).await?,
-        Command::Check(args) => node_check::run(&args).await?,
+        Command::Check(args) => probes::run(&args).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
