@@ -63,7 +63,6 @@ use millpond_api::access::{CreateTokenRequest, TokenReport};
 use millpond_client::http::Client;
 use millpond_core::access::Role;
 use millpond_testbed::local::{LocalCluster, LocalClusterSpec};
-
 use report::BenchReport;
 
 /// Timeout for nodes to become ready.

@@ -2,8 +2,9 @@
 
 use std::fmt::{Display, Write as _};
 
-use super::random::{Random, USER_AGENTS};
 use millpond_core::text::selector;
+
+use super::random::{Random, USER_AGENTS};
 
 pub(super) const USERS: usize = 50_000;
 /// The resources of the API. Each has a service of the same name, and two routes.

@@ -17,9 +17,8 @@ mod output;
 
 use std::process::ExitCode;
 
-use millpond_allocator as _;
-
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use millpond_allocator as _;
 use millpond_bench::{self as bench, demo};
 
 use crate::commands::ingest::{agent, import, pipeline, send};

@@ -19,6 +19,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use consumer::ModelConsumer;
+use ledger::GroupLedger;
 use millpond_core::cluster::{
     Catalogue, ClusterCommand, ClusterCommandOutcome, ClusterMember, ClusterState, cluster_id,
 };
@@ -29,8 +31,6 @@ use millpond_core::kafka::groups::{Coordinator, Effect, Event, GroupId, GroupPha
 
 use crate::environment::EPOCH;
 use crate::generator::SimRng;
-use consumer::ModelConsumer;
-use ledger::GroupLedger;
 
 /// The planted bugs that this simulation detects.
 pub const MUTANTS: [&str; 3] = ["commit-acknowledged-early", "offset-read-overtakes-commit", "stale-member-commits"];

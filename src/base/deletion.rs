@@ -4,12 +4,12 @@
 //! Hidden ──grace period──► Erasing ──no replica has the records──► Purging ──no log, cache or object has them──► Done
 //! ```
 
-use crate::time::nanos;
 use serde::{Deserialize, Serialize};
 
 use crate::id::RaftIndex;
 use crate::limits::TIMESTAMP_AHEAD_MAX;
 use crate::matcher::Matcher;
+use crate::time::nanos;
 
 /// Returns the newest timestamp that a stored record can have. A request without an end covers it, because senders' clocks may be ahead.
 pub fn newest_timestamp(now: i64) -> i64 {

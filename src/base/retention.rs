@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use crate::time::nanos;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -13,6 +12,7 @@ use crate::entry::SegmentMeta;
 use crate::id::Offset;
 use crate::limits;
 use crate::matcher::Matcher;
+use crate::time::nanos;
 
 /// How long records are kept. The default is forever.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

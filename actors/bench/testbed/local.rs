@@ -15,6 +15,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+use millpond_actors::runtime::host::faults::FaultFiles;
+use millpond_actors::security::tls::{self, TlsError};
 use millpond_client::credentials::Credentials;
 use millpond_client::http::Client;
 use millpond_core::id::NodeId;
@@ -23,8 +25,6 @@ use thiserror::Error;
 use tokio::time::{Instant, sleep};
 
 use crate::observe;
-use millpond_actors::runtime::host::faults::FaultFiles;
-use millpond_actors::security::tls::{self, TlsError};
 
 /// Clock ticks per second in `/proc/PID/stat`. The kernel ABI fixes this on all supported architectures.
 const CLOCK_TICKS: u64 = 100;

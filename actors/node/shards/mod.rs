@@ -32,6 +32,7 @@ use millpond_core::entry::GroupMembership;
 use millpond_core::id::{NodeId, ReplicaId, ShardId};
 use millpond_core::limits;
 use millpond_core::storage::snapshot_transfer;
+use tokio::time::Instant;
 
 use self::settings::ReplicaSettings;
 use crate::context::NodeContext;
@@ -50,7 +51,6 @@ use crate::shards::sealer::{Sealer, SealerArguments};
 use crate::shards::snapshotter::{Snapshotter, SnapshotterArguments};
 use crate::shards::transfer::fetcher::fetcher_spec;
 use crate::shards::wal_writer::WalWriterMessage;
-use tokio::time::Instant;
 
 #[derive(Debug)]
 pub enum ShardsMessage {
