@@ -200,6 +200,8 @@ pub struct ClusterConfigFile {
     issuers: Vec<JwtIssuer>,
     #[serde(default)]
     certificates: Vec<CertificateGrant>,
+    #[serde(skip)]
+    ambiguous_durations: Vec<(String, String)>,
 }
 
 /// The raw `[backup]` table.
@@ -331,6 +333,9 @@ pub struct ClusterSettings {
     pub tier: Option<TierSettings>,
     pub deletes: DeleteSettings,
     pub alerts: AlertSettings,
+    /// The key and text of each duration with the unit `M`, which means minutes here and months in other programs.
+    #[serde(skip)]
+    pub ambiguous_durations: Vec<(String, String)>,
     /// The accepted JWT issuers and the permissions that their tokens grant.
     pub issuers: Vec<JwtIssuer>,
     /// The permissions granted to TLS client certificates.
@@ -531,6 +536,7 @@ impl ClusterConfigFile {
             tier: self.tier.map(|tier| tier.checked(file)).transpose()?,
             deletes: self.deletes.checked(file)?,
             alerts: self.alerts.checked(file)?,
+            ambiguous_durations: self.ambiguous_durations,
             issuers: self.issuers,
             certificates: self.certificates,
         })
@@ -648,6 +654,7 @@ impl ClusterSettings {
             tier: None,
             deletes: DeleteSettings::default(),
             alerts: AlertSettings::default(),
+            ambiguous_durations: Vec::new(),
             issuers: Vec::new(),
             certificates: Vec::new(),
         }

@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
 use super::{ClusterConfigFile, ClusterSettings, ConfigError, NodeConfigFile, parse};
+use crate::units::parse_duration;
 
 pub const NODE_VARIABLE_PREFIX: &str = "MILLPOND_NODE__";
 pub const CLUSTER_VARIABLE_PREFIX: &str = "MILLPOND_CLUSTER__";
@@ -129,7 +130,27 @@ impl ClusterConfigFile {
                 table.insert("nodes".to_owned(), Value::try_from(nodes).expect("nodes can be serialized as TOML"));
             }
         };
-        parse_overridden(text.unwrap_or_default(), file, variables, complete)
+        let text = text.unwrap_or_default();
+        let settings = parse_overridden(text, file, variables, complete)?;
+        let ambiguous_durations = ambiguous_durations("", &apply(parse(text, file)?, variables.iter())?.into());
+        Ok(Self { ambiguous_durations, ..settings })
+    }
+}
+
+/// Returns the key and text of each duration at or below `path` that has the unit `M`.
+fn ambiguous_durations(path: &str, value: &Value) -> Vec<(String, String)> {
+    match value {
+        Value::Table(table) => {
+            let settings = table.iter().filter(|(key, _)| !TEXT_KEYS.contains(&key.as_str()));
+            settings.flat_map(|(key, value)| ambiguous_durations(&format!("{path}{key}."), value)).collect()
+        }
+        Value::Array(items) => items.iter().flat_map(|item| ambiguous_durations(path, item)).collect(),
+        Value::String(text)
+            if parse_duration(text).is_some() && text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") =>
+        {
+            vec![(path.trim_end_matches('.').to_owned(), text.clone())]
+        }
+        _ => Vec::new(),
     }
 }
 
@@ -151,6 +172,14 @@ mod tests {
 
     fn node(text: &str, pairs: &[(&str, &str)]) -> Result<NodeConfigFile, String> {
         NodeConfigFile::parse_overridden(text, "node.toml", &variables(pairs)).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn every_duration_that_may_be_meant_as_months_is_noted() {
+        let text = "name = '1M'\nrehome_after = '5m'\nretention.rules = [{ selector = '{a=\"b\"}', age = '6M' }]";
+        let cluster = ClusterConfigFile::parse_overridden(Some(text), "", &variables(&[("DELETES__GRACE", "1M")]));
+        let expected = [("deletes.grace", "1M"), ("retention.rules.age", "6M")];
+        assert_eq!(cluster.unwrap().ambiguous_durations, expected.map(|(key, text)| (key.into(), text.into())));
     }
 
     #[test]

@@ -51,6 +51,7 @@ impl Config {
             rebalance: new.cluster.rebalance,
             streams_per_tenant: new.cluster.streams_per_tenant,
             retention: new.cluster.retention.clone(),
+            ambiguous_durations: new.cluster.ambiguous_durations.clone(),
             deletes: new.cluster.deletes,
             alerts: new.cluster.alerts.clone(),
             issuers: new.cluster.issuers.clone(),

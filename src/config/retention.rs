@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::values::WrittenDuration;
 use super::{ByteSize, ConfigDuration, ConfigError, check_range, millis};
 use crate::limits;
 use crate::matcher::Matcher;
@@ -21,32 +20,20 @@ use crate::retention::{RetentionLimits, RetentionPolicy, RetentionRule};
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawRetentionSettings {
-    age: Option<WrittenDuration>,
+    age: Option<ConfigDuration>,
     bytes: Option<ByteSize>,
     #[serde(default)]
     free: bool,
     free_after: Option<ConfigDuration>,
     #[serde(default)]
-    rules: Vec<RawRetentionRule>,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawRetentionRule {
-    selector: ConfigStreamSelector,
-    age: WrittenDuration,
-    tenant: Option<String>,
+    rules: Vec<RetentionRuleConfig>,
 }
 
 /// The resolved retention settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct RetentionSettings {
-    /// A sealed segment is deleted once its newest record is older than this, and older records are rejected on ingest. `None` means no
-    /// limit.
+    /// Older records are hidden, rejected on ingest, and deleted with their segment. `None` means no limit.
     pub age: Option<ConfigDuration>,
-    /// The key and text of each age with the unit `M`, which means minutes here and months in other programs.
-    #[serde(skip)]
-    pub ambiguous_ages: Vec<(&'static str, String)>,
     /// The limit on the sealed bytes of all shards, before replication: with replication factor 3, the cluster stores three times as much.
     /// Each initial shard gets an equal share, above which its oldest segments are deleted, except for the newest. Added shards use the
     /// share of their family, whose oldest segments go first. `None` means no limit.
@@ -60,7 +47,8 @@ pub struct RetentionSettings {
 }
 
 /// Limits how long the records of matching streams are visible.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct RetentionRuleConfig {
     /// A LogQL stream selector.
     pub selector: ConfigStreamSelector,
@@ -112,20 +100,6 @@ impl Serialize for ConfigStreamSelector {
 impl RawRetentionSettings {
     pub(super) fn resolve(self, file: &str) -> Result<RetentionSettings, ConfigError> {
         let Self { age, bytes, free, free_after, rules } = self;
-        let mut ambiguous_ages = Vec::new();
-        let mut read = |key, WrittenDuration(age, text)| {
-            if text.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M") {
-                ambiguous_ages.push((key, text));
-            }
-            age
-        };
-        let age = age.map(|age| read("retention.age", age));
-        let rule = |RawRetentionRule { selector, age, tenant }| RetentionRuleConfig {
-            selector,
-            age: read("retention.rules.age", age),
-            tenant,
-        };
-        let rules: Vec<_> = rules.into_iter().map(rule).collect();
         if let Some(delay) = free_after {
             check_range(file, "retention.free_after (ms)", millis(delay.0), 0, millis(limits::DELETE_DELAY_MAX))?;
         }
@@ -141,7 +115,7 @@ impl RawRetentionSettings {
             check_range(file, "retention.bytes", bytes.0, limits::RETENTION_BYTES_MIN, u64::MAX)?;
         }
         check_range(file, "retention.rules", rules.len() as u64, 0, limits::RETENTION_RULES_MAX as u64)?;
-        Ok(RetentionSettings { age, ambiguous_ages, bytes, free, free_after, rules })
+        Ok(RetentionSettings { age, bytes, free, free_after, rules })
     }
 }
 

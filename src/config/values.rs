@@ -96,30 +96,6 @@ impl<'de> Deserialize<'de> for ConfigDuration {
     }
 }
 
-/// A duration with the text that it was read from.
-#[derive(Clone, Debug)]
-pub(super) struct WrittenDuration(pub(super) ConfigDuration, pub(super) String);
-
-struct WrittenDurationVisitor;
-
-impl Visitor<'_> for WrittenDurationVisitor {
-    type Value = WrittenDuration;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        ConfigDurationVisitor.expecting(f)
-    }
-
-    fn visit_str<E: de::Error>(self, text: &str) -> Result<WrittenDuration, E> {
-        Ok(WrittenDuration(ConfigDurationVisitor.visit_str(text)?, text.to_owned()))
-    }
-}
-
-impl<'de> Deserialize<'de> for WrittenDuration {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_str(WrittenDurationVisitor)
-    }
-}
-
 /// An advertised address, `host:port`, where the host is a name or an IP address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]

@@ -34,7 +34,7 @@ pub fn check(config: &Config, now: i64) -> Vec<ConfigProblem> {
         problem,
         action: "Correct the setting, which takes effect at the next start.".to_owned(),
     }));
-    problems.extend(cluster.retention.ambiguous_ages.iter().map(|(key, text)| ConfigProblem {
+    problems.extend(cluster.ambiguous_durations.iter().map(|(key, text)| ConfigProblem {
         effect: ProblemEffect::Warning,
         subject: ProblemSubject::Settings,
         problem: format!("`{key}` is {text:?}, in which `M` means minutes and not months"),
