@@ -265,7 +265,10 @@ async fn a_delete_that_a_wrong_clock_has_dated_is_erased_after_its_grace_period(
     let mut world = TestCluster::prepare_shards(1, 1, "", "[deletes]\ngrace = '1h'\n");
     world.shift_clock(1, 60 * 24 * 3_600);
     world.start_all().await;
-    world.run(&["delete", OLD, "--since", "1h", "--yes", "--node", &world.url(1)]).await;
+    let refused = world.run_failing(&["delete", OLD, "--since", "1h", "--yes", "--node", &world.url(1)]).await;
+    assert!(refused.contains("this machine's clock says"), "{refused}");
+    let form = format!("query={OLD}&start=1700000000");
+    assert_eq!(world.post(1, "/loki/api/v1/delete", "application/x-www-form-urlencoded", form).await.status, 204);
     world.cluster.set_cluster_settings("[deletes]\ngrace = '1s'\n").unwrap();
     restart_ahead(&mut world, 0).await;
     wait_until("the request is done", WAIT_TIMEOUT, || async {

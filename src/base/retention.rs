@@ -65,7 +65,7 @@ pub struct AcceptedRetention {
 /// Times are in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchedClock {
-    seen: i64,
+    pub seen: i64,
     /// The sum of the jumps that still wait, or zero.
     pub skipped: i64,
     /// When the wait began. Later jumps move it along, so that only time that the cluster has watched counts.

@@ -8,6 +8,7 @@ use millpond_core::cluster::{ClusterState, StorageReports, Versioned};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::id::{ClusterVersion, RaftIndex, ShardId};
 use millpond_core::limits;
+use millpond_core::time::nanos;
 use tokio::time::Instant;
 
 use super::rules;
@@ -109,9 +110,10 @@ impl Coordinator {
             }
             let since = earlier.get(&request.version).copied().unwrap_or_else(Instant::now);
             self.hidden_since.insert(request.version, since);
-            let DeleteRequest { erase_at, created, .. } = request.value;
-            watched >= erase_at
-                || since.elapsed() >= grace && (now >= erase_at || time.is_from_wrong_clock(created, now))
+            let DeleteRequest { erase_at, created, deadline, .. } = request.value;
+            // An adoption or a recovery renews the grace period, and leaves the other times.
+            let began = if erase_at > deadline { erase_at.saturating_sub(nanos(grace)) } else { created };
+            watched >= erase_at || since.elapsed() >= grace && (now >= erase_at || time.is_from_wrong_clock(began, now))
         });
     }
 

@@ -82,7 +82,8 @@ enum Command {
     },
     /// Remove what has expired after a stricter retention or a jump of the clocks, without waiting a day
     ///
-    /// Reload every node first. A node that still has the old settings keeps the records.
+    /// Reload every node first. A node that still has the old settings keeps the records. After a jump, this also ends the
+    /// grace periods of delete requests that are past by the new time.
     Expire(ChangeArgs),
 }
 
@@ -135,8 +136,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             say!("this cluster no longer uses {url}")?;
         }
         Command::Expire(change) => {
-            let danger =
-                "This removes the records beyond the retention limits for good. `millpond doctor` says what waits.";
+            let danger = "This removes the records beyond the retention limits for good; `millpond doctor` says what waits. After a jump of \
+                 the clocks, it also ends the grace periods that are past by them; see `millpond delete list`.";
             change.send(danger, "/api/v1/stores/expire", json!({})).await?;
             say!("the node's retention limits are in force")?;
         }

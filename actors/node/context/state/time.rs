@@ -145,8 +145,12 @@ impl ClusterTime {
     pub fn estimate(&self, now: i64) -> i64 {
         let time = self.bounds(now);
         let TimeBounds { earliest, latest, .. } = self.remembered(now);
-        let reached = self.committed.borrow().map_or(i64::MIN, |committed| committed.now().saturating_sub(AHEAD_MAX));
-        let likely = if (earliest..latest).contains(&reached) { latest } else { earliest };
+        let committed = self.committed.borrow().map(|committed| committed.now().saturating_sub(AHEAD_MAX));
+        // Shards commit no time while they are idle.
+        let recorded = || Some(self.accepted_retention()?.clock?.seen);
+        let is_tie = latest.saturating_sub(earliest) > AHEAD_MAX;
+        let is_between = |reached: Option<i64>| reached.is_some_and(|reached| (earliest..latest).contains(&reached));
+        let likely = if is_between(committed) || is_tie && is_between(recorded()) { latest } else { earliest };
         likely.clamp(time.earliest, time.latest)
     }
 

@@ -5,9 +5,13 @@ use std::io::{self, IsTerminal as _};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args;
 use hyper::Method;
+use hyper::header::DATE;
+use jiff::fmt::rfc2822;
 use millpond_api::access::TokenReport;
 use millpond_api::deletes::DELETE_ID_HEADER;
+use millpond_client::http::HttpResponse;
 use millpond_core::access::{AccessGrant, AccessOperation, Principal, Role};
+use millpond_core::deletion::newest_timestamp;
 use millpond_core::query::ast::LogQlExpr;
 use millpond_core::query::parser::parse;
 use millpond_core::time::to_rfc3339;
@@ -19,7 +23,7 @@ use crate::cluster::admin::{confirm, print_result};
 use crate::cluster::describe_query_error;
 use crate::commands::read::range::RangeArgs;
 use crate::commands::read::records::{Record, RecordFormatter};
-use crate::commands::{TenantScopedNodesArgs, TextStyle, format_error_chain, pluralize};
+use crate::commands::{TenantScopedNodesArgs, TextStyle, format_error_chain, now, pluralize};
 
 /// The number of records that a dry run shows.
 const EXAMPLES: &str = "5";
@@ -103,8 +107,24 @@ pub(super) async fn run(args: &CreateArgs) -> Result<()> {
 }
 
 async fn caller(client: &DeleteClient) -> Result<Principal> {
-    let TokenReport { name, roles, tenants, .. } = client.json(Method::GET, "/api/v1/whoami", &[]).await?;
+    let response = client.send(Method::GET, "/api/v1/whoami", &[]).await?;
+    check_clock(&response)?;
+    let TokenReport { name, roles, tenants, .. } =
+        serde_json::from_slice(&response.body).context("/api/v1/whoami: unexpected response")?;
     Ok(Principal { name: name.into(), grant: AccessGrant { roles, tenants, matchers: Vec::new() }, expires: None })
+}
+
+/// The range comes from this machine's clock. If that is late, the request would leave the newest records, and take older ones.
+fn check_clock(response: &HttpResponse) -> Result<()> {
+    let date = response.headers.get(DATE).and_then(|date| rfc2822::parse(date.to_str().ok()?).ok());
+    let Some(node) = date.map(|date| date.timestamp()) else { return Ok(()) };
+    let own = now();
+    ensure!(
+        node.as_nanosecond() <= newest_timestamp(own).into(),
+        "this machine's clock says {:.0}, but the node's says {node}; correct the wrong one, because the range depends on it",
+        to_rfc3339(own)
+    );
+    Ok(())
 }
 
 /// Says how many matching records a query would show but the request leaves. `in_all` is the count over all tenants, if none was named.
