@@ -235,6 +235,9 @@ async fn a_node_with_a_wrong_clock_accepts_valid_records_and_is_reported() {
     let answer = world.post(3, "/api/v1/records", "application/x-ndjson", record).await;
     assert!(answer.status.is_success() && answer.status != StatusCode::MULTI_STATUS, "{}", answer.text());
     world.assert_stored(&["on time".to_owned()]).await;
+    let (asked, whoami) = (now(), world.get(3, "/api/v1/whoami").await);
+    let date = jiff::fmt::rfc2822::parse(whoami.headers["date"].to_str().unwrap()).unwrap();
+    assert!(date.timestamp().as_second() > asked / 1_000_000_000 - 600, "{date} must not be by the node's own clock");
     let list = world.run(&["node", "list", "--node", &world.url(1)]).await;
     assert!(list.lines().any(|line| line.starts_with("node 3: ") && line.contains("clock")), "{list}");
 }

@@ -150,7 +150,7 @@ fn ambiguous_durations(path: &str, value: &Value) -> Vec<(String, String)> {
         {
             vec![(path.trim_end_matches('.').to_owned(), text.clone())]
         }
-        _ => Vec::new(),
+        Value::String(_) | Value::Integer(_) | Value::Float(_) | Value::Boolean(_) | Value::Datetime(_) => Vec::new(),
     }
 }
 

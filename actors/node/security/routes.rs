@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
+use axum::http::header::DATE;
 use axum::response::Response;
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimePrinter;
 use millpond_api::access::{CreateTokenRequest, SetTenantLimitsRequest, TokenReport};
 use millpond_core::access::{AccessError, AccessGrant, AccessOperation, Principal, Role, TenantLimits, Token};
 use millpond_core::cluster::ClusterCommand;
@@ -142,8 +145,14 @@ async fn set_tenant_limits(context: NodeContext, request: Request) -> Result<Res
     propose_as(&context, &principal, ClusterCommand::SetTenant { tenant, limits }).await
 }
 
-async fn whoami(_: NodeContext, request: Request) -> Result<Response, RequestError> {
+/// The response is dated by the cluster's time, against which `millpond delete` checks its own clock.
+async fn whoami(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let principal = caller_identity(&request)?;
     let expires = principal.expires.map(timestamp::format);
-    Ok(json(StatusCode::OK, &TokenReport { expires, ..grant_report(&principal.name, &principal.grant) }))
+    let mut response =
+        json(StatusCode::OK, &TokenReport { expires, ..grant_report(&principal.name, &principal.grant) });
+    let now = Timestamp::from_nanosecond(context.request_time().into()).ok();
+    let date = now.and_then(|now| DateTimePrinter::new().timestamp_to_rfc9110_string(&now).ok()?.parse().ok());
+    response.headers_mut().extend(date.map(|date| (DATE, date)));
+    Ok(response)
 }
