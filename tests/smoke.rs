@@ -1,6 +1,7 @@
 //! Smoke tests of the commands that a new user tries first.
 
 use std::fs;
+use std::io::Write as _;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -173,7 +174,7 @@ async fn a_followed_file_is_sent_as_it_grows_and_after_rotation() {
         })
     };
     stored(&["one"]).await;
-    fs::write(&file, "one\ntwo\n").unwrap();
+    fs::OpenOptions::new().append(true).open(&file).unwrap().write_all(b"two\n").unwrap();
     stored(&["one", "two"]).await;
     fs::rename(&file, world.dir.path().join("grow.log.1")).unwrap();
     fs::write(&file, "three\n").unwrap();
