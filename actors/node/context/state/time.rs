@@ -147,7 +147,7 @@ impl ClusterTime {
         let TimeBounds { earliest, latest, .. } = self.remembered(now);
         let committed = self.committed.borrow().map(|committed| committed.now().saturating_sub(AHEAD_MAX));
         // Shards commit no time while they are idle.
-        let recorded = || Some(self.accepted_retention()?.clock?.seen);
+        let recorded = || Some(self.accepted_retention()?.clock?.seen.saturating_sub(AHEAD_MAX));
         let is_tie = latest.saturating_sub(earliest) > AHEAD_MAX;
         let is_between = |reached: Option<i64>| reached.is_some_and(|reached| (earliest..latest).contains(&reached));
         let likely = if is_between(committed) || is_tie && is_between(recorded()) { latest } else { earliest };
@@ -190,7 +190,12 @@ impl ClusterTime {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::time::Duration;
+
+    use millpond_core::cluster::{ClusterCommand, ClusterState};
+    use millpond_core::id::{ClusterVersion, RaftIndex};
+    use millpond_core::retention::{RetentionLimits, WatchedClock};
 
     use super::*;
     use crate::context::state::NodeAnnouncement;
@@ -301,6 +306,25 @@ mod tests {
         assert_eq!([DAY, 3 * DAY].map(|now| node_state.time().estimate(now)), [2 * DAY; 2]);
         tokio::time::advance(Duration::from_secs(2 * 86_400)).await;
         assert_eq!(node_state.time().estimate(3 * DAY), 4 * DAY, "it stays wrong after it has passed that time");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn of_two_clocks_only_one_that_is_far_behind_the_recorded_time_is_wrong() {
+        let node_state = one_of_three();
+        let clock = Some(WatchedClock { seen: 2 * DAY, skipped: 0, since: 0 });
+        let accepted = AcceptedRetention { clock, ..AcceptedRetention::at_once(RetentionLimits::default()) };
+        let mut cluster = ClusterState::clone(&node_state.cluster().borrow());
+        let upgrade = ClusterCommand::RaiseLevel { level: ClusterVersion::RECOVERY };
+        for command in [upgrade, ClusterCommand::create_object(AcceptedRetention::NAME, &accepted)] {
+            cluster.apply(RaftIndex(cluster.applied().0 + 1), &command.encode()).unwrap();
+        }
+        node_state.cluster().replace(Arc::new(cluster));
+        let estimate = |own, peer| {
+            node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, peer, []));
+            node_state.time().estimate(own)
+        };
+        assert_eq!(estimate(DAY, 3 * DAY), 3 * DAY);
+        assert_eq!(estimate(2 * DAY - MINUTE / 6, 60 * DAY), 2 * DAY - MINUTE / 6);
     }
 
     #[tokio::test(start_paused = true)]
