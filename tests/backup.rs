@@ -445,6 +445,30 @@ async fn scheduled_backups_keep_the_newest_and_continue_after_a_leader_change() 
     assert!(run_ok(&["backup", "verify", &url], &[]).await.contains("is intact: 1 segment, 1 record"));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_changed_schedule_retires_no_backup_until_the_wait_ends() {
+    let store = tempfile::tempdir().unwrap();
+    let schedule = |keep| format!("[backup]\nurl = 'file://{}'\nevery = '2s'\nkeep = {keep}\n", store.path().display());
+    let count = |dir| files(&store.path().join(dir), ".json").len();
+    let wait_for = |dir, least| {
+        wait_until(dir, WAIT_TIMEOUT, move || async move {
+            if count(dir) >= least { Ok(()) } else { Err(count(dir).to_string()) }
+        })
+    };
+    let mut world = TestCluster::prepare_shards(1, 1, "", &schedule(1_000));
+    world.start_all().await;
+    let expire = ["store", "expire", "-y", "--node", &world.url(1)];
+    // This records the schedule, in case the node has not done so yet.
+    world.run(&expire).await;
+    world.stop_node(1).await;
+    world.cluster.set_cluster_settings(&schedule(1)).unwrap();
+    world.start_node(1).await;
+    wait_for("backups", count("backups") + 3).await;
+    assert_eq!(count("retired"), 0);
+    world.run(&expire).await;
+    wait_for("retired", 3).await;
+}
+
 /// Runs a command against a secured node with its admin certificate, or with a token. Returns whether it succeeded, and its output.
 async fn run_secured(world: &TestCluster, token: &str, arguments: &[&str]) -> (bool, String) {
     let file = |name: &str| world.dir.path().join("tls").join(name).display().to_string();

@@ -98,6 +98,31 @@ async fn batches_of_an_idempotent_producer_are_stored_once_and_in_order_through_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_consumer_skips_what_a_new_rule_or_tenant_limit_hides_only_after_the_wait() {
+    let rule = |age| format!("[[retention.rules]]\nselector = '{{kafka_topic=\"orders\"}}'\nage = '{age}'\n");
+    let (mut world, listener) = start("", &rule("1h")).await;
+    let (mut connection, node) = (listener.connect().await, world.url(1));
+    let aged =
+        |value, minutes: i64| Message { timestamp: message(value).timestamp - minutes * 60_000, ..message(value) };
+    let sent = [aged("expired", 90), aged("older", 30), aged("old", 15), message("new")];
+    assert_eq!(connection.produce(TOPIC, 0, &batch(None, &sent)).await.unwrap(), Ok(0));
+    let expire = ["store", "expire", "-y", "--node", &node];
+    // This records the first rule, in case the node has not done so yet.
+    world.run(&expire).await;
+
+    world.cluster.set_cluster_settings(&rule("20m")).unwrap();
+    world.run(&["config", "reload", "--node", &node]).await;
+    assert_eq!(world.query(1, r#"{kafka_topic="orders"}"#).await, ["old", "new"]);
+    assert_eq!(values(&mut connection, TOPIC).await, ["older", "old", "new"]);
+    world.run(&expire).await;
+    world.run(&["tenant", "set", "fake", "--retention", "10m", "--node", &node]).await;
+    assert_eq!(world.query(1, r#"{kafka_topic="orders"}"#).await, ["new"]);
+    assert_eq!(values(&mut connection, TOPIC).await, ["old", "new"]);
+    world.run(&expire).await;
+    assert_eq!(values(&mut connection, TOPIC).await, ["new"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_messages_are_skipped_and_an_offset_that_retention_has_removed_is_out_of_range() {
     let (mut world, listener) = start(SEAL_SOON, "").await;
     let mut connection = listener.connect().await;

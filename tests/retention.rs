@@ -240,6 +240,8 @@ async fn a_clock_that_jumps_past_the_retention_removes_nothing_until_the_operato
     wait_for_deletion(&world, 1, &sealed, 0).await;
     let remaining = world.get(1, "/api/v1/shards/0/records").await.text();
     assert!(remaining.contains("later 3") && !remaining.contains("history"), "{remaining}");
+    let id = request.split_whitespace().nth(2).unwrap();
+    world.run(&["delete", "cancel", id, "--node", &node]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,6 +4,8 @@
 //! Hidden ──grace period──► Erasing ──no replica has the records──► Purging ──no log, cache or object has them──► Done
 //! ```
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::id::RaftIndex;
@@ -80,6 +82,9 @@ pub struct DeleteRequest {
     /// The time by which the records must be gone.
     pub deadline: i64,
     pub stage: DeleteStage,
+    /// When the grace period began, if it was restarted. It needs cluster version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renewed: Option<i64>,
 }
 
 impl DeleteRequest {
@@ -89,6 +94,13 @@ impl DeleteRequest {
             DeleteStage::Hidden(selection) | DeleteStage::Erasing { selection, .. } => Some(selection),
             DeleteStage::Purging { .. } | DeleteStage::Done { .. } => None,
         }
+    }
+
+    /// Restarts the grace period, unless that would shorten it.
+    #[must_use]
+    pub fn renew(self, now: i64, grace: Duration) -> Self {
+        let erase_at = now.saturating_add(nanos(grace));
+        if erase_at > self.erase_at { Self { erase_at, renewed: Some(now), ..self } } else { self }
     }
 
     pub fn is_done(&self) -> bool {

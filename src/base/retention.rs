@@ -135,7 +135,7 @@ impl AcceptedRetention {
 }
 
 /// A retention age for the streams that match a selector.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetentionRule {
     /// The tenant that the rule applies to, or `None` for all tenants.
     pub tenant: Option<String>,
@@ -148,6 +148,13 @@ impl RetentionRule {
     /// Returns a hash that changes with any part of the rule.
     pub fn fingerprint(&self) -> u64 {
         xxh3_64(&rmp_serde::to_vec(self).expect("serializing plain data cannot fail"))
+    }
+
+    /// Returns the rule that hides what both hide, or `None` if they are for different tenants.
+    pub fn overlap(&self, other: &Self) -> Option<Self> {
+        let tenant = self.tenant.clone().or_else(|| other.tenant.clone());
+        let (matchers, age) = ([&self.matchers[..], &other.matchers].concat(), self.age.max(other.age));
+        (other.tenant.is_none() || other.tenant == tenant).then_some(Self { tenant, matchers, age })
     }
 
     /// Returns the timestamp before which matching records have expired at `now`.

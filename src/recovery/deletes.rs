@@ -1,6 +1,7 @@
 //! Merges the delete requests that the survivors know with those that the cluster saved in its stores.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use crate::backup::{SavedDelete, inherited_delete_ids};
 use crate::cluster::{Catalogue, ClusterCommand, UndecodableObject, Versioned};
@@ -75,11 +76,11 @@ pub fn foreign_deletes(
 impl InheritedDelete {
     /// Returns the command that stores the request in a cluster whose shards begin with snapshots at these `indexes`.
     ///
-    /// A hidden request can be cancelled until `grace_end`, because its cancellation may be among the lost entries.
-    pub fn store(&self, indexes: &[RaftIndex], grace_end: i64) -> ClusterCommand {
+    /// A hidden request gets a new grace period, because its cancellation may be among the lost entries.
+    pub fn store(&self, indexes: &[RaftIndex], now: i64, grace: Duration) -> ClusterCommand {
         let mut value = self.request.clone();
         match &mut value.stage {
-            DeleteStage::Hidden(_) => value.erase_at = value.erase_at.max(grace_end),
+            DeleteStage::Hidden(_) => value = value.renew(now, grace),
             DeleteStage::Erasing { through, .. } | DeleteStage::Purging { through } => *through = indexes.to_vec(),
             DeleteStage::Done { .. } => {}
         }

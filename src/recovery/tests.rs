@@ -90,7 +90,17 @@ fn a_saved_request_is_inherited_unless_the_survivors_saw_it_end() {
         original: None,
     });
     let (tenant, requested_by) = (String::new(), String::new());
-    let hidden = DeleteRequest { tenant, requested_by, start: 0, end: 1, created: 1, erase_at: 2, deadline: 3, stage };
+    let hidden = DeleteRequest {
+        tenant,
+        requested_by,
+        start: 0,
+        end: 1,
+        created: 1,
+        erase_at: 2,
+        renewed: None,
+        deadline: 3,
+        stage,
+    };
     let done = DeleteRequest { stage: DeleteStage::Done { at: 3 }, ..hidden.clone() };
     let known = [("advanced", hidden.clone()), ("done", done)].map(|(name, value)| Versioned {
         name: name.to_owned(),
@@ -134,7 +144,8 @@ fn the_description_of_the_latest_epoch_and_entry_counts_and_no_damage_goes_unnot
 fn a_description_keeps_the_query_of_a_purging_request_until_the_shards_are_swept() {
     let describe = |stage| {
         let (tenant, requested_by, start, end, created, erase_at, deadline) = Default::default();
-        let value = DeleteRequest { tenant, requested_by, start, end, created, erase_at, deadline, stage };
+        let value =
+            DeleteRequest { tenant, requested_by, start, end, created, erase_at, renewed: None, deadline, stage };
         let deletes =
             vec![SavedDelete::new(ClusterId(1), Versioned { name: "a".to_owned(), version: RaftIndex(1), value })];
         let (name, retention, retention_limits, tenants, recoveries, offset_base, former_tiers, backup_stores) =

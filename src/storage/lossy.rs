@@ -1,4 +1,4 @@
-//! An in-memory disk that loses and tears unsynced writes, deterministically from a seed. Only simulations and tests use it. It does not
+//! An in-memory disk that loses and tears unsynced writes, deterministically from a seed. Simulations, tests and benchmarks use it. It does not
 //! interpret the files.
 //!
 //! For each file it keeps the durable content and the writes since the last sync. For each directory it keeps the durable entries and the

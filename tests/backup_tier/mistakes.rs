@@ -364,6 +364,21 @@ async fn a_tier_that_is_attached_on_a_host_whose_clock_is_ahead_keeps_its_record
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_grace_period_that_a_wrong_clock_has_renewed_ends_once_the_clock_is_corrected() {
+    let mut source = Source::start(1, "1h").await;
+    let node = source.world.url(1);
+    let expire = ["store", "expire", "-y", "--node", &node];
+    source.world.run(&expire).await;
+    source.world.run(&["delete", r#"{service_name="api"}"#, "--since", "1h", "--yes", "--node", &node]).await;
+    source.world.shift_clock(1, 60 * 24 * 3_600);
+    source.restart(|_, settings| settings).await;
+    source.world.run(&expire).await;
+    source.world.shift_clock(1, 0);
+    source.restart(|_, settings| settings.replace("grace = \"1h\"", "grace = \"1s\"")).await;
+    source.wait_for_request("the request is done", is_done).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_staging_cluster_does_not_adopt_the_tier_of_the_cluster_whose_backup_it_restored() {
     let mut source = Source::start(1, "0s").await;
     source.back_up(1, "backups").await;

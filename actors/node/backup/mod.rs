@@ -49,6 +49,7 @@ use tokio::time::Instant;
 
 use crate::backup::metrics::BackupMetrics;
 use crate::context::NodeContext;
+use crate::deletes::rules::Settled;
 use crate::runtime::supervision::{Actor, ActorAddress, ActorError, ChildSpec, ROOT, SelfRef};
 use crate::runtime::timestamp;
 use run::{BackupJob, BackupProgress, BackupRunError};
@@ -290,8 +291,10 @@ impl BackupActorState {
                 let age = newest.map(|began| context.now().saturating_sub(began));
                 let age = age.map(|age| Duration::from_nanos(u64::try_from(age).unwrap_or(0)));
                 if age.is_none_or(|age| age >= schedule.every.0) {
+                    let cluster = context.state.cluster().borrow().clone();
+                    let keep = Settled::new(&context, &cluster).has_schedule().then_some(schedule.keep);
                     // Starting fails only if another backup is running. The next tick checks the schedule again.
-                    let _ = self.begin(schedule.url.clone(), Some(schedule.keep), false);
+                    let _ = self.begin(schedule.url.clone(), keep, false);
                 }
             }
         }
@@ -366,7 +369,7 @@ async fn run_and_expire(
     let cluster = order.cluster;
     let manifest = run::run(&context, &store, order, &tally).await?;
     let now = context.now();
-    // A backup on request retires none, but frees the failed ones and those that `backup delete` has retired.
+    // A backup on request or on a new schedule retires none, but frees the failed ones and those that `backup delete` has retired.
     if keep.is_none()
         && !store.retired(now).await.is_ok_and(|retired| retired.values().any(|age| !is_retired_manifest_held(*age)))
     {

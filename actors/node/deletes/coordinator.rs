@@ -8,7 +8,6 @@ use millpond_core::cluster::{ClusterState, StorageReports, Versioned};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::id::{ClusterVersion, RaftIndex, ShardId};
 use millpond_core::limits;
-use millpond_core::time::nanos;
 use tokio::time::Instant;
 
 use super::rules;
@@ -59,9 +58,7 @@ impl Coordinator {
         worker.storage.accept_retention(cluster, config.cluster.retention.removal_delay()).await?;
         let inputs = rules::RuleInputs::of(&config, cluster);
         if self.rules_checked != inputs {
-            for command in rules::changes(&config, cluster, worker.storage.now())? {
-                change_catalogue(worker.context(), command).await?;
-            }
+            rules::Settled::new(worker.context(), cluster).record(false).await?;
             self.rules_checked = inputs;
         }
         Ok(())
@@ -110,9 +107,7 @@ impl Coordinator {
             }
             let since = earlier.get(&request.version).copied().unwrap_or_else(Instant::now);
             self.hidden_since.insert(request.version, since);
-            let DeleteRequest { erase_at, created, deadline, .. } = request.value;
-            // An adoption or a recovery renews the grace period, and leaves the other times.
-            let began = if erase_at > deadline { erase_at.saturating_sub(nanos(grace)) } else { created };
+            let (erase_at, began) = (request.value.erase_at, request.value.renewed.unwrap_or(request.value.created));
             watched >= erase_at || since.elapsed() >= grace && (now >= erase_at || time.is_from_wrong_clock(began, now))
         });
     }

@@ -82,6 +82,7 @@ impl StorageHandle {
             end,
             created,
             erase_at,
+            renewed: None,
             deadline,
             stage: DeleteStage::Hidden(selection.clone()),
         };
@@ -108,12 +109,13 @@ impl StorageHandle {
             selection.original.get_or_insert(OriginalEnds { until: self.now(), ends });
         }
         let (erase_at, deadline) = self.times_from(self.now());
-        let request = DeleteRequest { erase_at, deadline, stage: DeleteStage::Hidden(selection), ..request };
+        let (renewed, stage) = (Some(self.now()), DeleteStage::Hidden(selection));
+        let request = DeleteRequest { erase_at, renewed, deadline, stage, ..request };
         self.add(&id, &request).await
     }
 
     /// Returns the end of the grace period and the deadline.
-    pub(crate) fn times_from(&self, now: i64) -> (i64, i64) {
+    fn times_from(&self, now: i64) -> (i64, i64) {
         let settings = self.context.config().cluster.deletes;
         (now.saturating_add(nanos(settings.grace.0)), now.saturating_add(nanos(settings.deadline.0)))
     }

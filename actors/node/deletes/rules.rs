@@ -1,7 +1,7 @@
-//! Decides which retention rules erase records instead of only hiding them, and records the retention limits in force.
+//! Decides which retention settings have been in place long enough to take their full effect, and records the limits in force.
 //!
-//! The metadata leader records when it first saw each rule. A node erases by a rule only if that is long enough ago and its own settings
-//! still have the rule, so a mistake that is corrected in time on either destroys nothing.
+//! The metadata leader records when it first saw each setting. A node acts on one only if that is long enough ago and its own settings
+//! still have it, so a mistake that is corrected in time on either destroys nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,14 +18,20 @@ use millpond_core::storage::segment_list::ListEntry;
 use millpond_core::time::nanos;
 use serde::{Deserialize, Serialize};
 
+use crate::context::NodeContext;
 use crate::maintenance::StorageHandle;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue};
 
-/// The record of a rule, whose name is the rule's fingerprint.
+/// Starts the name of the backup schedule's record. It is written last and even without a schedule, so it shows that all are there.
+const SCHEDULE: &str = "schedule-";
+
+/// The record of a rule that frees, of a rule that hides, or of the backup schedule. Its name changes with the setting.
 #[derive(Debug, Serialize, Deserialize)]
 struct RuleRecord {
-    /// When the rule was first seen, in nanoseconds since the Unix epoch.
+    /// When the setting was first seen, in nanoseconds since the Unix epoch, or 0 once it has settled for good.
     since: i64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    hides: Option<RetentionRule>,
 }
 
 impl CatalogueValue for RuleRecord {
@@ -45,34 +51,107 @@ impl RuleInputs {
     }
 }
 
-/// Returns the rules and tenant limits whose records this node's settings want freed, by the names of their records.
-fn wanted(config: &Config, cluster: &ClusterState) -> BTreeMap<String, RetentionRule> {
-    let settings = &config.cluster.retention;
-    if !settings.free {
-        return BTreeMap::new();
-    }
+/// Returns this node's rules, and the limits of the tenants that `include` accepts.
+pub(crate) fn all(config: &Config, cluster: &ClusterState, include: impl Fn(&str) -> bool) -> Vec<RetentionRule> {
     let of_tenants = cluster.access().tenants().iter().filter_map(|(tenant, limits)| {
-        let age = Duration::from_secs(limits.retention_seconds?);
+        let age = Duration::from_secs(limits.retention_seconds.filter(|_| include(tenant))?);
         Some(RetentionRule { tenant: Some(tenant.clone()), matchers: Vec::new(), age })
     });
-    let rules = settings.policy(config.cluster.shards).rules.into_iter().chain(of_tenants);
+    config.cluster.retention.policy(1).rules.into_iter().chain(of_tenants).collect()
+}
+
+/// Returns the rules and tenant limits whose records this node's settings want freed, by the names of their records.
+fn wanted(config: &Config, cluster: &ClusterState) -> BTreeMap<String, RetentionRule> {
+    let rules = all(config, cluster, |_| true).into_iter().filter(|_| config.cluster.retention.free);
     rules.map(|rule| (format!("{:016x}", rule.fingerprint()), rule)).collect()
 }
 
-/// Returns the commands that record the new rules and forget those that are gone.
-pub(crate) fn changes(
-    config: &Config,
-    cluster: &ClusterState,
-    now: i64,
-) -> Result<Vec<ClusterCommand>, CatalogueError> {
-    let mut new = wanted(config, cluster);
-    let recorded = cluster.catalogue().all::<RuleRecord>()?;
-    // A rule that a wrong clock has dated is recorded again.
-    let latest = now.saturating_add(nanos(limits::STORED_TIME_AHEAD_MAX));
-    let outdated = recorded.iter().filter(|record| record.value.since > latest || new.remove(&record.name).is_none());
-    let mut commands: Vec<_> = outdated.map(|record| record.remove()).collect();
-    commands.extend(new.keys().map(|name| ClusterCommand::create_object(name, &RuleRecord { since: now })));
-    Ok(commands)
+fn hiding_name(rule: &RetentionRule) -> String {
+    format!("hides-{:016x}", rule.fingerprint())
+}
+
+fn schedule_name(config: &Config) -> String {
+    let (every, keep) = config.cluster.backup.as_ref().map_or((0, 0), |it| (it.every.0.as_secs(), it.keep));
+    format!("{SCHEDULE}{every}-{keep}")
+}
+
+/// Tells the settings that have been in place for `retention.free_after` from those that may be a mistake.
+pub(crate) struct Settled<'a> {
+    context: &'a NodeContext,
+    cluster: &'a ClusterState,
+    /// False in a new cluster, and until the upgrade. Such a cluster has no earlier settings to go by.
+    is_recorded: bool,
+    before: i64,
+}
+
+impl<'a> Settled<'a> {
+    pub(crate) fn new(context: &'a NodeContext, cluster: &'a ClusterState) -> Self {
+        let (now, delay) = (context.now(), context.config().cluster.retention.removal_delay());
+        let before = context.state.time().without_jumps(now).saturating_sub(nanos(delay));
+        Self {
+            context,
+            cluster,
+            is_recorded: cluster.catalogue().list::<RuleRecord>(SCHEDULE).next().is_some(),
+            before,
+        }
+    }
+
+    fn has(&self, name: &str) -> bool {
+        let record = self.cluster.catalogue().get::<RuleRecord>(name);
+        !self.is_recorded || matches!(record, Ok(Some(record)) if record.value.since <= self.before)
+    }
+
+    pub(crate) fn has_schedule(&self) -> bool {
+        self.has(&schedule_name(&self.context.config()))
+    }
+
+    /// Narrows each new rule to what the settled ones hide, including those that it has replaced.
+    pub(crate) fn narrow(&self, rules: Vec<RetentionRule>) -> Vec<RetentionRule> {
+        let (mut rules, new): (Vec<_>, Vec<_>) = rules.into_iter().partition(|rule| self.has(&hiding_name(rule)));
+        if !new.is_empty() {
+            let records = self.cluster.catalogue().all::<RuleRecord>().into_iter().flatten().map(|it| it.value);
+            let settled = records.filter(|record| record.since <= self.before).filter_map(|record| record.hides);
+            for replaced in settled.filter(|rule| !rules.contains(rule)).collect::<Vec<_>>() {
+                rules.extend(new.iter().filter_map(|rule| rule.overlap(&replaced)));
+            }
+        }
+        rules
+    }
+
+    /// Records the new settings and forgets those that are gone. `ends_wait` settles all but the rules that free.
+    pub(crate) async fn record(&self, ends_wait: bool) -> Result<(), CatalogueError> {
+        let (config, now) = (self.context.config(), self.context.now());
+        let freeing =
+            wanted(&config, self.cluster).into_keys().map(|name| (name, RuleRecord { since: now, hides: None }));
+        let mut wanted: BTreeMap<_, _> = freeing.collect();
+        let mut has_new_rule = false;
+        if self.cluster.version() >= ClusterVersion::RECOVERY {
+            let hiding = all(&config, self.cluster, |_| true).into_iter().map(|rule| (hiding_name(&rule), Some(rule)));
+            for (name, hides) in hiding.chain([(schedule_name(&config), None)]) {
+                let waits = !ends_wait && !self.has(&name);
+                has_new_rule |= waits && hides.is_some();
+                wanted.insert(name, RuleRecord { since: if waits { now } else { 0 }, hides });
+            }
+        }
+        // A setting that a wrong clock has dated is recorded again.
+        let latest = now.saturating_add(nanos(limits::STORED_TIME_AHEAD_MAX));
+        let mut changes = Vec::new();
+        for old in self.cluster.catalogue().all::<RuleRecord>()? {
+            match wanted.remove(&old.name) {
+                Some(new) if old.value.since > latest || new.since == 0 && old.value.since != 0 => {
+                    changes.push(old.replace(&new))
+                }
+                // Consumers still go by a replaced rule.
+                None if has_new_rule && old.value.hides.is_some() && self.has(&old.name) => {}
+                None => changes.push(old.remove()),
+                Some(_) => {}
+            }
+        }
+        for command in wanted.iter().map(|(name, new)| ClusterCommand::create_object(name, new)).chain(changes) {
+            change_catalogue(self.context, command).await?;
+        }
+        Ok(())
+    }
 }
 
 impl StorageHandle {

@@ -11,7 +11,7 @@ use millpond_core::id::{RaftIndex, ShardId};
 use millpond_core::limits;
 use millpond_core::query::QueryError;
 use millpond_core::query::partial::PartialRecords;
-use millpond_core::query::plan::OffsetQuery;
+use millpond_core::query::plan::{OffsetQuery, ShardOperation};
 use millpond_core::query::scheduler::QueryOrigin;
 use millpond_core::query::split::{OffsetRange, ReadExtent, ReadOptions};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -123,7 +123,8 @@ impl ConsumerReader {
         let extent = ReadExtent::Range(OffsetRange { start: query.from.unwrap_or(0), end: before });
         let reader =
             self.new_reader().with_options(ReadOptions { extent, ..ReadOptions::default() }).with_result_bytes(bytes);
-        let request = Arc::new(self.readers.offset_request(&self.scope, query));
+        let skipped = self.readers.skipped_by_consumers(&self.scope);
+        let request = Arc::new(self.scope.request(ShardOperation::Offsets(query), skipped));
         let read = async {
             let local = match self.local_end(shard) {
                 Some(_) => reader.read_applied(shard, &request, before).await.ok(),

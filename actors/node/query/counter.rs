@@ -51,7 +51,8 @@ impl RecordCounter {
         let count = |logs| async move {
             let ((points, window), grouping) = (ALL_TIME, Some(LabelGrouping::By(Vec::new())));
             let query = CountQuery { logs, bytes: false, window, points, grouping };
-            let request = Arc::new(scope.request(ShardOperation::Counts(query), self.readers.skipped(scope)));
+            let request =
+                Arc::new(scope.request(ShardOperation::Counts(query), self.readers.skipped_by_consumers(scope)));
             let PartialData::Counts(table) = reader.read(shard, &request, deadline).await?.partial.found else {
                 let why = "the result type does not match the request".to_owned();
                 return Err(QueryError::Codec { what: "partial result".to_owned(), version: None, why });

@@ -24,7 +24,7 @@ use millpond_core::query::scan::{ScanControl, ScanOptions, ShardScan};
 use millpond_core::query::scheduler::QueryId;
 use millpond_core::query::split::ReadOptions;
 use millpond_core::query::{QueryError, ShardView};
-use millpond_core::retention::{HiddenRecordsFilter, RetentionPolicy};
+use millpond_core::retention::{HiddenRecordsFilter, RetentionPolicy, RetentionRule};
 use millpond_core::storage::segment_list::SegmentList;
 use ractor::concurrency::oneshot;
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,7 @@ use crate::context::NodeContext;
 use crate::context::messages::{ReadRefusal, ReplicaMessage};
 use crate::context::preview::logged_view;
 use crate::context::state::LEADER_POLL;
+use crate::deletes::rules::{self, Settled};
 use crate::query::metrics::QueryMetrics;
 use crate::runtime::env::ThreadPoolKind;
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
@@ -180,28 +181,33 @@ impl ShardReaderFactory {
     /// Retention uses this node's clock, clamped to the clocks of its peers. Shard time is unsuitable, because it does not advance on an
     /// idle shard and differs between the shards of one query.
     pub(super) fn hidden(&self, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
-        self.hidden_by(&self.context.config().cluster.retention.policy(1), scope)
+        self.hidden_by(self.context.config().cluster.retention.limits().age, self.rules(scope), scope)
     }
 
-    /// Like [`Self::hidden`], for a reader by offset. It gets what `retention.age` has not removed yet, and then an error instead of a gap.
+    /// Like [`Self::hidden`], for a reader by offset, which gets the records past `retention.age` while they are stored.
     pub(super) fn skipped(&self, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
-        self.hidden_by(&RetentionPolicy { age: None, ..self.context.config().cluster.retention.policy(1) }, scope)
+        self.hidden_by(None, self.rules(scope), scope)
     }
 
-    fn hidden_by(&self, retention: &RetentionPolicy, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
-        let now = self.context.state.time().clamped_now(self.context.env.clock.now());
+    /// Like [`Self::skipped`], without what only a new rule hides. That may be a mistake, and a consumer would not return to the records.
+    pub(super) fn skipped_by_consumers(&self, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
         let cluster = self.context.state.cluster().borrow().clone();
-        let request =
-            |name: &str| scope.tenant.as_ref().is_none_or(|tenants| tenants.split('|').any(|request| request == name));
-        let limited = cluster.access().tenants().iter().filter(|(name, _)| request(name));
-        let of_tenants = limited.filter_map(|(name, limits)| {
-            Some(HiddenRecordsFilter {
-                tenant: Some(name.clone()),
-                matchers: Vec::new(),
-                before: limits.retention_cutoff(now)?,
-            })
-        });
-        retention.hidden(now).into_iter().chain(of_tenants).chain(scope.hidden()).collect()
+        self.hidden_by(None, Settled::new(&self.context, &cluster).narrow(self.rules(scope)), scope)
+    }
+
+    fn rules(&self, scope: &QueryScope) -> Vec<RetentionRule> {
+        let is_read = |name: &str| scope.tenant.as_ref().is_none_or(|all| all.split('|').any(|tenant| tenant == name));
+        rules::all(&self.context.config(), &self.context.state.cluster().borrow(), is_read)
+    }
+
+    fn hidden_by(
+        &self,
+        age: Option<Duration>,
+        rules: Vec<RetentionRule>,
+        scope: &QueryScope,
+    ) -> Vec<HiddenRecordsFilter> {
+        let now = self.context.state.time().clamped_now(self.context.env.clock.now());
+        RetentionPolicy { age, shard_bytes: None, rules }.hidden(now).into_iter().chain(scope.hidden()).collect()
     }
 
     /// Creates the merger for a query's partial results.

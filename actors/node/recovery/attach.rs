@@ -17,7 +17,6 @@ use millpond_core::recovery::description::{ClusterDescription, ShardDescription}
 use millpond_core::recovery::{InheritedDelete, resume_offset};
 use millpond_core::retention::AcceptedRetention;
 use millpond_core::shard::first_local;
-use millpond_core::time::nanos;
 use millpond_store::{Profile, Store, StoreError, StoreOptions};
 
 use super::staging::{self, Staging};
@@ -158,9 +157,9 @@ impl AttachPlan {
             deletes: old.deletes.iter().map(|saved| saved.id.clone()).collect(),
             ancestors: old.ancestors.clone(),
         };
-        let (indexes, grace) = (vec![FIRST_INDEX; shards.len()], nanos(self.config.cluster.deletes.grace.0));
+        let (indexes, grace) = (vec![FIRST_INDEX; shards.len()], self.config.cluster.deletes.grace.0);
         let inherit = |SavedDelete { id, request, .. }| {
-            InheritedDelete { id, version: None, request }.store(&indexes, now.saturating_add(grace))
+            InheritedDelete { id, version: None, request }.store(&indexes, now, grace)
         };
         let limit = |(tenant, limits)| ClusterCommand::SetTenant { tenant, limits: Some(limits) };
         let newest = shards.iter().flat_map(|shard| &shard.bundles).map(|entry| entry.bundle.span.max_timestamp).max();

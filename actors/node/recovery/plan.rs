@@ -13,7 +13,6 @@ use millpond_core::recovery::{
     InheritedDelete, foreign_deletes, inherited_deletes, referenced_offsets, reopen_deletes, resume_offset,
 };
 use millpond_core::retention::AcceptedRetention;
-use millpond_core::time::nanos;
 
 use super::staging::{self, Staging};
 use super::survivor::{Survivor, SurvivorIdentity};
@@ -320,8 +319,8 @@ impl RecoveryPlan {
             ancestors: [].into(),
         };
         let indexes: Vec<RaftIndex> = self.shards.iter().map(ShardPlan::index).collect();
-        let grace_end = now.saturating_add(nanos(self.config.cluster.deletes.grace.0));
-        let mut changes: Vec<_> = self.deletes.iter().map(|delete| delete.store(&indexes, grace_end)).collect();
+        let grace = self.config.cluster.deletes.grace.0;
+        let mut changes: Vec<_> = self.deletes.iter().map(|delete| delete.store(&indexes, now, grace)).collect();
         changes.push(recovery.record());
         let catalogue = self.cluster.catalogue();
         changes.push(TierDirectory { id: self.successor(), is_read_only: false }.store(catalogue));

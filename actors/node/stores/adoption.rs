@@ -12,8 +12,8 @@ use millpond_core::id::{ClusterId, Offset, RaftIndex, ShardId};
 use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
 use millpond_core::recovery::foreign_deletes;
 
-use super::Outcome;
 use super::StoreChangeError::{Refused, Unavailable};
+use super::{Outcome, hidden_deletes};
 use crate::backup::{locations, peer, rollback};
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::fence_all;
@@ -48,15 +48,11 @@ impl StorageHandle {
     /// Returns a summary of each delete request whose cancellation a rollback may have lost. Those get a new grace period.
     pub async fn adopt_store(&self, url: &BackupStoreUrl, request: &AdoptRequest) -> Outcome<Vec<String>> {
         let cluster = self.current_cluster().await?;
-        let mut renewed = cluster.catalogue().all::<DeleteRequest>()?;
-        renewed.retain(|own| matches!(own.value.stage, DeleteStage::Hidden(_)));
+        let mut renewed = hidden_deletes(&cluster)?;
         if !renewed.is_empty() && rollback::check(&self.context, true).await.is_ok() {
             renewed.clear();
         }
-        for own in &renewed {
-            let erase_at = self.times_from(self.now()).0.max(own.value.erase_at);
-            self.change(own.replace(&DeleteRequest { erase_at, ..own.value.clone() })).await?;
-        }
+        self.renew_grace(&renewed).await?;
         match FormerTier::get(cluster.catalogue(), url.as_str())? {
             _ if self.is_tier(url) => self.adopt_tier(&cluster, request).await,
             Some(former) => self.adopt_former(&cluster, former, request).await,

@@ -6,10 +6,13 @@ pub mod ownership;
 mod relocation;
 pub mod routes;
 
+use std::time::Duration;
+
 use futures_util::TryFutureExt as _;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use millpond_core::cluster::{ClusterCommand, UndecodableObject};
+use millpond_core::cluster::{ClusterCommand, ClusterState, UndecodableObject, Versioned};
 use millpond_core::config::BackupStoreUrl;
+use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::id::{ShardId, Term};
 use millpond_core::limits;
 use millpond_core::storage::tier::{audit, shard_prefix};
@@ -17,6 +20,7 @@ use millpond_core::storage::tier::{audit, shard_prefix};
 use crate::backup::peer;
 use crate::backup::store::BackupStoreError;
 use crate::deletes::requests::DeleteError;
+use crate::deletes::rules::Settled;
 use crate::maintenance::StorageHandle;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue};
 use crate::runtime::env::store::{ObjectStore, StoreError};
@@ -48,7 +52,32 @@ use StoreChangeError::{Refused, Unavailable};
 
 type Outcome<T = ()> = Result<T, StoreChangeError>;
 
+fn hidden_deletes(cluster: &ClusterState) -> Outcome<Vec<Versioned<DeleteRequest>>> {
+    let all = cluster.catalogue().all::<DeleteRequest>()?;
+    Ok(all.into_iter().filter(|own| matches!(own.value.stage, DeleteStage::Hidden(_))).collect())
+}
+
 impl StorageHandle {
+    /// Puts this node's retention settings, and a jump of the clocks, in force without waiting. The jump ends no grace period.
+    async fn end_waits(&self) -> Outcome {
+        let (cluster, now) = (self.current_cluster().await?, self.now());
+        if self.context.state.time().without_jumps(now) < now {
+            self.renew_grace(&hidden_deletes(&cluster)?).await?;
+        }
+        self.accept_retention(&cluster, Duration::ZERO).await?;
+        Settled::new(&self.context, &cluster).record(true).await?;
+        self.current_cluster().await?;
+        Ok(())
+    }
+
+    async fn renew_grace(&self, requests: &[Versioned<DeleteRequest>]) -> Outcome {
+        for own in requests {
+            let grace = self.context.config().cluster.deletes.grace.0;
+            self.change(own.replace(&own.value.clone().renew(self.now(), grace))).await?;
+        }
+        Ok(())
+    }
+
     fn is_tier(&self, url: &BackupStoreUrl) -> bool {
         self.context.tier.url().is_some_and(|used| url.is(&used))
     }

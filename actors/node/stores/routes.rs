@@ -1,7 +1,5 @@
 //! The routes that list a shard's tiered bundles, change which stores the cluster uses, or override a safeguard against losing data.
 
-use std::time::Duration;
-
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -124,12 +122,9 @@ async fn tier(storage: StorageHandle, request: Request) -> Result<Response, Requ
 }
 
 async fn expire(storage: StorageHandle, _: Request) -> Result<Response, RequestError> {
-    let accept = || async {
-        storage.accept_retention(&*storage.context.current_cluster().await?, Duration::ZERO).await.map_err(unavailable)
-    };
-    // Just after a reload, the metadata leader changes the same record once.
-    if accept().await.is_err() {
-        accept().await?;
+    // Just after a reload, the metadata leader changes the same records once.
+    if storage.end_waits().await.is_err() {
+        storage.end_waits().await?;
     }
     Ok(done("put the retention limits in force without waiting".to_owned()))
 }

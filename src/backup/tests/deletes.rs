@@ -19,8 +19,17 @@ fn request(version: u64, stage: &str) -> Versioned<DeleteRequest> {
         _ => DeleteStage::Done { at: 0 },
     };
     let (tenant, requested_by) = ("one".to_owned(), "me".to_owned());
-    let value =
-        DeleteRequest { tenant, requested_by, start: 0, end: 1_000, created: 0, erase_at: 0, deadline: 0, stage };
+    let value = DeleteRequest {
+        tenant,
+        requested_by,
+        start: 0,
+        end: 1_000,
+        created: 0,
+        erase_at: 0,
+        renewed: None,
+        deadline: 0,
+        stage,
+    };
     Versioned { name: "r".to_owned(), version: RaftIndex(version), value }
 }
 

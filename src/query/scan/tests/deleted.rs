@@ -22,7 +22,8 @@ fn deletion(tenant: &str, query: &str, (start, end): (i64, i64), below: u64) -> 
     let selection =
         DeleteSelection { query: query.to_owned(), restriction: Vec::new(), ends: vec![below], original: None };
     let (tenant, requested_by, stage) = (tenant.to_owned(), String::new(), DeleteStage::Hidden(selection.clone()));
-    let request = DeleteRequest { tenant, requested_by, start, end, created: 0, erase_at: 0, deadline: 0, stage };
+    let request =
+        DeleteRequest { tenant, requested_by, start, end, created: 0, erase_at: 0, renewed: None, deadline: 0, stage };
     Arc::new(Deletion::of_request(&request, &selection).unwrap())
 }
 
