@@ -6,8 +6,8 @@ use millpond_client::http::ErrorDetails;
 use serde_json::Value;
 
 use crate::feeds::{commit, connect, start_with_kafka};
-use crate::harness::TestCluster;
 use crate::harness::outage::{OutageProxy, ProxyMode};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, wait_until};
 use crate::search_cli::{Outcome, Tail, proxy, run};
 
 /// Every command that only reads from a cluster, with a part of its output. `node check` is about its first node, so it is not here.
@@ -114,6 +114,41 @@ async fn a_change_that_may_have_arrived_is_sent_again_only_if_it_is_repeatable()
     let errors = run(&down, repeatable).await.errors;
     assert!(errors.contains("the change may still have been applied") && errors.contains(&down), "{errors}");
     succeed(&format!("{down},{node}"), repeatable).await;
+
+    for removal in ["rules delete typo", "feed delete typo", "pipeline delete"] {
+        let (direct, after_failover) = (run(&node, removal).await, run(&format!("{down},{node}"), removal).await);
+        assert_eq!((after_failover.code, after_failover.out), (direct.code, direct.out), "{removal}");
+    }
+    let loses_response = proxy(&node, |line| line.starts_with("POST").then_some(502)).await;
+    let store = world.dir.path().join("backups");
+    for change in ["run", "forget"].map(|verb| format!("backup {verb} {}", store.display())) {
+        let errors = run(&format!("{loses_response},{node}"), &change).await.errors;
+        assert!(errors.contains("; the ") && errors.contains(" may "), "{change}: {errors}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_in_no_cluster_does_not_answer_for_one() {
+    let (world, mut unformed) = (TestCluster::start(1, "").await, TestCluster::prepare(3, ""));
+    unformed.cluster.node(1).start().unwrap();
+    wait_until("the node responds", WAIT_TIMEOUT, async || {
+        let Outcome { code, errors, .. } = run(&unformed.url(1), "tree").await;
+        if code == 0 { Ok(()) } else { Err(errors) }
+    })
+    .await;
+    let nodes = format!("{},{}", unformed.url(1), world.url(1));
+    for (command, expected) in [
+        ("token create shipper --role write", ""),
+        ("token list", "shipper"),
+        ("tenant set acme --streams 5", ""),
+        ("tenant list", "acme"),
+        ("node list", "active"),
+        ("shard list --json", "leader"),
+        ("shard split-brain-check", "1 nodes agree"),
+    ] {
+        let out = succeed(&nodes, command).await;
+        assert!(out.contains(expected), "{command}: {out}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -128,4 +163,7 @@ async fn an_error_response_is_understood_without_its_body() {
         response.body.clear();
         assert_eq!(ErrorDetails::read(&response), ErrorDetails { code, position, stored: None }, "{path}");
     }
+    let delete =
+        world.post(1, "/loki/api/v1/delete", "application/x-www-form-urlencoded", "query=%7B&start=1700000000").await;
+    assert_eq!(ErrorDetails::read(&delete).code, ErrorCode::QuerySyntax);
 }

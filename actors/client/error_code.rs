@@ -87,7 +87,7 @@ impl ErrorCode {
             403 => Self::Forbidden,
             404 => Self::NotFound,
             408 | 504 => Self::Timeout,
-            409 => Self::Conflict,
+            409 | 412 => Self::Conflict,
             410 => Self::Gone,
             413 => Self::TooLarge,
             429 => Self::RateLimited,

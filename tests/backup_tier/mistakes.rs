@@ -620,9 +620,10 @@ async fn a_rollback_does_not_run_a_request_that_was_cancelled_meanwhile() {
         source.wait_for_request("a store shows the rollback", is_held_back).await.stage,
         DeleteStageReport::Hidden
     );
-    let adopted = source.world.run(&["store", "adopt", &url(&source.path("backups")), "--node", &node]).await;
-    assert!(adopted.contains(&request), "{adopted}");
-    source.change_store(&["adopt", &url(&source.path("tier"))]).await.unwrap();
+    for store in ["backups", "tier", "tier"] {
+        let adopted = source.world.run(&["store", "adopt", &url(&source.path(store)), "--node", &node]).await;
+        assert!(adopted.contains(&request), "{adopted}");
+    }
     source.back_up(1, "backups").await;
     source.world.run(&cancel).await;
     assert_eq!(records_of(&source.world, "api").await, original);

@@ -29,15 +29,16 @@ pub(crate) async fn post_within(timeout: Duration, nodes: &NodesArgs, path: &str
     Ok(client.advise(response, "the change may still have been applied")?.body)
 }
 
-/// Returns the cluster state as seen by the first node that responds.
+/// Returns the cluster state as seen by the first node that responds, or by another if that one is in no cluster.
 pub(crate) async fn cluster(nodes: &NodesArgs) -> Result<ClusterReport> {
-    fetch_json(nodes, "/api/v1/nodes").await
+    let first: ClusterReport = fetch_json(nodes, "/api/v1/nodes").await?;
+    Ok(if first.copies > 0 { first } else { formed_cluster(nodes).await.unwrap_or(first) })
 }
 
 /// Returns the cluster state as seen by the first member that responds. A node that has lost its data responds, but knows nothing.
 pub(crate) async fn formed_cluster(nodes: &NodesArgs) -> Result<ClusterReport> {
     let ask = async |url: String| {
-        let report = cluster(&nodes.with_nodes(vec![url.clone()])).await?;
+        let report: ClusterReport = fetch_json(&nodes.with_nodes(vec![url.clone()]), "/api/v1/nodes").await?;
         ensure!(report.copies > 0, "{url} has not formed or joined a cluster yet");
         Ok(report)
     };

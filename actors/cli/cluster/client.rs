@@ -20,7 +20,7 @@ use crate::commands::REQUEST_TIMEOUT;
 
 /// How long to retry until a node has responded: enough for one that was just started, while a wrong URL still fails soon.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often a node is asked whether it is alive while a read waits for it. Most reads end sooner.
+/// How often a node is asked whether it is alive while a request waits for it. Most end sooner.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
@@ -83,7 +83,17 @@ impl ClusterClient {
 
     /// Returns the first successful response. An error response that every node would send is a [`Refusal`].
     pub(crate) async fn send(&self, request: &Request<'_>) -> Result<HttpResponse> {
-        self.run(request.policy, self.patience, |node| self.send_to(node, request)).await
+        // After a failed attempt, a removal cannot tell whether there was anything to remove. So it starts at a node that is up.
+        let is_removal = request.method == Method::DELETE && request.policy == Policy::Repeatable;
+        if is_removal && self.has_several_nodes() {
+            let probe = Request::get("/livez");
+            drop(self.run(Policy::Read, Duration::ZERO, |node| self.exchange(node, &probe)).await);
+        }
+        let outcome = self.run(request.policy, self.patience, |node| self.send_to(node, request)).await;
+        if is_removal && self.is_outcome_unknown() {
+            eprintln!("a response was lost, so it is unknown whether there was anything to remove; check the name");
+        }
+        outcome
     }
 
     pub(crate) async fn json<T: DeserializeOwned>(&self, request: &Request<'_>) -> Result<T> {
@@ -172,12 +182,11 @@ impl ClusterClient {
             }
         };
         match policy {
-            Policy::Read => tokio::select! {
+            Policy::Read | Policy::Repeatable => tokio::select! {
                 biased;
                 outcome = attempt => outcome,
                 () = silence => Err(Failure::abandoned(node, REQUEST_TIMEOUT)),
             },
-            Policy::Repeatable => attempt.await,
             // The only attempt must not be spent on a node that is down.
             Policy::Unrepeatable => {
                 let alive = probe().await.unwrap_or_else(|_| Err(Failure::abandoned(node, REQUEST_TIMEOUT)));

@@ -8,7 +8,7 @@ use serde_json::Value;
 pub(crate) enum Policy {
     /// Goes to the next node after a transient failure, or as soon as its node falls silent.
     Read,
-    /// A change whose repetition has no effect or is rejected. Goes to the next node after a transient failure.
+    /// A change whose repetition has no effect or is rejected. Goes to the next node like a read.
     Repeatable,
     /// A change that is never sent again once it may have had its effect.
     Unrepeatable,

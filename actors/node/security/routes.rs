@@ -27,6 +27,7 @@ use crate::http::common::body::read_json;
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes, path_param};
+use crate::metadata::routes::catalogue::formed_cluster;
 use crate::metadata::routes::cluster::forward_command;
 use crate::runtime::timestamp;
 
@@ -105,7 +106,7 @@ async fn propose_as(
 
 async fn tokens(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let principal = caller_identity(&request)?;
-    let cluster = context.state.cluster().borrow().clone();
+    let cluster = formed_cluster(&context)?;
     let is_shown = |token: &&Token| principal.authorize(AccessOperation::ManageToken(Some(token))).is_ok();
     let mut tokens: Vec<TokenReport> = cluster.access().tokens().filter(is_shown).map(token_report).collect();
     tokens.sort_by(|one, other| one.name.cmp(&other.name));
@@ -133,7 +134,7 @@ async fn revoke(context: NodeContext, request: Request) -> Result<Response, Requ
 
 async fn tenants(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let principal = caller_identity(&request)?;
-    let cluster = context.state.cluster().borrow().clone();
+    let cluster = formed_cluster(&context)?;
     let is_shown =
         |(tenant, _): &(&String, &TenantLimits)| principal.authorize(AccessOperation::ViewLimits(tenant)).is_ok();
     Ok(json(StatusCode::OK, &cluster.access().tenants().iter().filter(is_shown).collect::<BTreeMap<_, _>>()))

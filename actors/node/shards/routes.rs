@@ -11,7 +11,9 @@ use serde::Serialize;
 use crate::context::NodeContext;
 use crate::http::common::response::json;
 use crate::http::common::urls::node_url;
+use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
+use crate::metadata::routes::catalogue::formed_cluster;
 
 /// One item of the response to `GET /api/v1/shards`.
 #[derive(Debug, Serialize)]
@@ -42,10 +44,11 @@ pub fn routes(context: NodeContext) -> Routes {
         .build()
 }
 
-async fn shards(context: NodeContext, _: Request) -> Response {
+async fn shards(context: NodeContext, _: Request) -> Result<Response, RequestError> {
+    formed_cluster(&context)?;
     let shards: Vec<ShardReport> =
         context.state.shards().statuses().into_iter().map(|status| report(&context, status)).collect();
-    json(StatusCode::OK, &shards)
+    Ok(json(StatusCode::OK, &shards))
 }
 
 fn report(context: &NodeContext, status: ReplicaStatus) -> ShardReport {

@@ -48,17 +48,19 @@ impl StorageHandle {
     /// Returns a summary of each delete request whose cancellation a rollback may have lost. Those get a new grace period.
     pub async fn adopt_store(&self, url: &BackupStoreUrl, request: &AdoptRequest) -> Outcome<Vec<String>> {
         let cluster = self.current_cluster().await?;
-        let mut renewed = hidden_deletes(&cluster)?;
-        if !renewed.is_empty() && rollback::check(&self.context, true).await.is_ok() {
-            renewed.clear();
+        let hidden = hidden_deletes(&cluster)?;
+        if !hidden.is_empty() && rollback::check(&self.context, true).await.is_err() {
+            self.renew_grace(&hidden).await?;
         }
-        self.renew_grace(&renewed).await?;
         match FormerTier::get(cluster.catalogue(), url.as_str())? {
             _ if self.is_tier(url) => self.adopt_tier(&cluster, request).await,
             Some(former) => self.adopt_former(&cluster, former, request).await,
             None => self.adopt_backups(&cluster, url, request).await,
         }?;
-        Ok(renewed.into_iter().filter_map(|own| Some(SavedDelete::new(cluster.id()?, own).summary())).collect())
+        // A repeated request names them too, because the first response may have been lost.
+        let renewed =
+            hidden_deletes(&*self.current_cluster().await?)?.into_iter().filter(|own| own.value.renewed.is_some());
+        Ok(renewed.filter_map(|own| Some(SavedDelete::new(cluster.id()?, own).summary())).collect())
     }
 
     async fn adopt_tier(&self, cluster: &ClusterState, request: &AdoptRequest) -> Outcome {

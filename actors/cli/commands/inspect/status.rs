@@ -15,7 +15,7 @@ use millpond_api::status::{
 };
 use millpond_api::tree::{ActorReport, ActorTreeReport, STALLED};
 
-use crate::cluster::admin::{cluster, describe_move};
+use crate::cluster::admin::describe_move;
 use crate::commands::{NodesArgs, TextStyle, fetch_json, human_bytes, pluralize};
 
 /// Show a node's readiness, storage, replicas, moves in progress, and the problems of all nodes
@@ -39,7 +39,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     if args.json {
         say!("{}", serde_json::to_string_pretty(&status)?)?;
     } else {
-        let cluster = cluster(&args.nodes).await?;
+        let cluster = fetch_json(&args.nodes, "/api/v1/nodes").await?;
         let tree: ActorTreeReport = fetch_json(&args.nodes, "/api/v1/tree").await?;
         say!("{}", lines(&status, &cluster, &tree.actors, TextStyle::stdout()).trim_end())?;
     }

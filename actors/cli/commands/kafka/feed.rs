@@ -35,6 +35,7 @@ pub(crate) struct Args {
 #[derive(Subcommand, Debug)]
 enum Command {
     Create(CreateArgs),
+    #[command(visible_alias = "ls")]
     List(ListArgs),
     Delete(DeleteArgs),
 }

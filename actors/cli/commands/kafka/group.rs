@@ -36,6 +36,7 @@ pub(crate) struct Args {
 
 #[derive(Subcommand, Debug)]
 enum Command {
+    #[command(visible_alias = "ls")]
     List(ListArgs),
     Show(ShowArgs),
     Delete(DeleteArgs),

@@ -14,7 +14,7 @@ use millpond_core::id::{NodeId, ShardId, Term};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::cluster::admin::cluster;
+use crate::cluster::admin::formed_cluster;
 use crate::commands::{NodesArgs, TextStyle, fetch_json};
 
 /// How many times the nodes are polled before a disagreement about a leader is reported, and the interval between polls.
@@ -56,7 +56,7 @@ pub(crate) async fn run(nodes: &NodesArgs, as_json: bool) -> Result<ExitCode> {
 
 /// Queries every member once. Returns the findings and the number of nodes that responded.
 async fn poll_nodes(nodes: &NodesArgs) -> Result<(Vec<SplitBrainFinding>, usize)> {
-    let cluster = cluster(nodes).await?;
+    let cluster = formed_cluster(nodes).await?;
     let (mut views, mut findings) = (BTreeMap::new(), Vec::new());
     for member in cluster.members() {
         let request = match &member.url {

@@ -28,6 +28,7 @@ pub(crate) struct Args {
 
 #[derive(Subcommand, Debug)]
 enum Command {
+    #[command(visible_alias = "ls")]
     List(ListArgs),
     Cancel(CancelArgs),
 }
@@ -105,7 +106,8 @@ async fn cancel(CancelArgs { id, nodes, json }: &CancelArgs) -> Result<()> {
     ensure!(is_id, "that is not the ID of a query; `millpond queries list` shows the IDs");
     let path = format!("/api/v1/queries/{id}");
     let request = Request { is_command: true, ..Request::delete(&path) };
-    let query: RunningQueryReport = nodes.connect(REQUEST_TIMEOUT)?.json(&request).await?;
+    let client = nodes.connect(REQUEST_TIMEOUT)?;
+    let query: RunningQueryReport = client.advise(client.json(&request).await, "the query may have been cancelled")?;
     if *json {
         say!("{}", serde_json::to_string_pretty(&query)?)?;
     } else {

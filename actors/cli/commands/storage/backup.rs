@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::{Args as ClapArgs, Subcommand};
 use futures_util::stream::{self, StreamExt};
-use hyper::Method;
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::backup::store::{BackupStore, BackupStoreError};
 use millpond_actors::runtime::timestamp;
@@ -89,6 +88,7 @@ enum Command {
         nodes: NodesArgs,
     },
     /// List the backups in a backup store
+    #[command(visible_alias = "ls")]
     List {
         /// Path or URL of the backup store
         #[arg(value_name = "URL", value_parser = store_argument)]
@@ -188,9 +188,9 @@ async fn delete(store: &BackupStore, url: &BackupStoreUrl, id: &str, yes: bool) 
 
 async fn forget(url: &BackupStoreUrl, nodes: &NodesArgs) -> Result<ExitCode> {
     let body = serde_json::to_value(BackupRequest { url: url.to_string(), full: false })?;
-    let request =
-        Request { policy: Policy::Unrepeatable, ..Request::json(Method::POST, "/api/v1/backup/forget", &body) };
-    nodes.connect(UNREACHABLE_TIMEOUT)?.send(&request).await?;
+    let client = nodes.connect(UNREACHABLE_TIMEOUT)?;
+    let response = client.send(&Request::command(Policy::Unrepeatable, "/api/v1/backup/forget", &body)).await;
+    client.advise(response, "the change may still have been applied")?;
     say!(
         "delete requests are no longer saved in {url}, unless it is the store of the schedule or gets another backup"
     )?;
@@ -207,15 +207,15 @@ async fn create_backup(url: Option<BackupStoreUrl>, full: bool, nodes: &NodesArg
     let status = Request::get("/api/v1/backup");
     let client = nodes.connect(REQUEST_TIMEOUT)?;
     let report: BackupReport = client.json(&status).await?;
-    // Only the node that runs a backup knows its progress.
-    let client = nodes.with_nodes(vec![client.node().to_owned()]).connect(REQUEST_TIMEOUT)?;
     let url = match url {
         Some(url) => url.to_string(),
         None => report.schedule.context("the cluster has no backup schedule: pass the URL of a backup store")?,
     };
     let body = serde_json::to_value(BackupRequest { url: url.clone(), full })?;
-    let start = Request { policy: Policy::Unrepeatable, ..Request::json(Method::POST, status.path, &body) };
-    let BackupStarted { id } = client.json(&start).await?;
+    let started = client.json(&Request::command(Policy::Unrepeatable, status.path, &body)).await;
+    let BackupStarted { id } = client.advise(started, "the backup may have started; see `millpond status`")?;
+    // Only the node that runs a backup knows its progress.
+    let client = nodes.with_nodes(vec![client.node().to_owned()]).connect(REQUEST_TIMEOUT)?;
     let mut progress = ProgressReporter::new(&format!("backup {id}"));
     let mut last_response = Instant::now();
     loop {

@@ -39,9 +39,8 @@ pub fn routes(storage: StorageHandle) -> Routes {
 impl From<DeleteError> for RequestError {
     fn from(error: DeleteError) -> Self {
         let status = match error {
-            DeleteError::Query(_) | DeleteError::TooLong { .. } | DeleteError::TooLate { .. } => {
-                StatusCode::BAD_REQUEST
-            }
+            DeleteError::Query(error) => return error.into(),
+            DeleteError::TooLong { .. } | DeleteError::TooLate { .. } => StatusCode::BAD_REQUEST,
             DeleteError::UpgradeUnfinished => StatusCode::CONFLICT,
             DeleteError::TooMany { .. } => StatusCode::TOO_MANY_REQUESTS,
             DeleteError::NotFound { .. } => StatusCode::NOT_FOUND,

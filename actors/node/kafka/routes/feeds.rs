@@ -12,7 +12,7 @@ use millpond_core::id::ClusterVersion;
 use millpond_core::kafka::topic::{Feed, Topic, check_name, tenant_prefix};
 use millpond_core::limits;
 use millpond_core::query::merge::ResultData;
-use millpond_core::query::plan::{LogQuery, Query, SortDirection};
+use millpond_core::query::plan::{LogQuery, Query, SortDirection, parse};
 use millpond_core::time::to_rfc3339;
 
 use super::{configured_tenant, read_tenants};
@@ -51,6 +51,8 @@ fn target(request: &Request) -> Result<(String, String), RequestError> {
 pub(super) async fn put(kafka: KafkaHandle, request: Request) -> Result<Response, RequestError> {
     let ((tenant, name), principal) = (target(&request)?, caller_identity(&request)?);
     let FeedRequest { query, replace } = read_json_limited(request, BODY_BYTES_MAX).await?;
+    // The error of the parser has a code and a position.
+    parse(&query)?;
     Feed::parse(&query).map_err(RequestError::bad_request)?;
     let object = Feed::object_name(&tenant, &name);
     let feed = Feed { tenant, name, query, author: principal.name.to_string(), changed_at: kafka.now() };

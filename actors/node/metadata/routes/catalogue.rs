@@ -31,6 +31,12 @@ impl From<CatalogueError> for RequestError {
     }
 }
 
+/// Returns this node's view of the cluster. One that has lost its data must not pass for a member of an empty cluster.
+pub(crate) fn formed_cluster(context: &NodeContext) -> Result<Arc<ClusterState>, RequestError> {
+    let cluster = context.state.cluster().borrow().clone();
+    cluster.id().map(|_| cluster).ok_or_else(|| unavailable("this node has not formed or joined a cluster yet"))
+}
+
 /// Returns the current cluster state. Fails below the version that `objects`, a plural noun, need.
 pub(crate) async fn upgraded_cluster(
     context: &NodeContext,

@@ -278,6 +278,7 @@ fn check_cluster_version(context: &NodeContext, command: &ClusterCommand) -> Res
     if context.state.cluster().version() >= needed || matches!(command, ClusterCommand::RaiseLevel { .. }) {
         return Ok(());
     }
+    super::catalogue::formed_cluster(context)?;
     let why = if needed == ClusterVersion::TIERING {
         ClusterCommandError::NoCatalogue
     } else {

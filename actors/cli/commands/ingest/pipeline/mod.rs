@@ -44,6 +44,7 @@ enum Command {
     Test(Box<test::TestArgs>),
     Apply(stored::ApplyArgs),
     Show(stored::ShowArgs),
+    #[command(visible_alias = "ls")]
     List(stored::ListArgs),
     Delete(stored::DeleteArgs),
 }
