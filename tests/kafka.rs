@@ -120,6 +120,23 @@ async fn a_consumer_skips_what_a_new_rule_or_tenant_limit_hides_only_after_the_w
     assert_eq!(values(&mut connection, TOPIC).await, ["old", "new"]);
     world.run(&expire).await;
     assert_eq!(values(&mut connection, TOPIC).await, ["new"]);
+
+    let store = world.dir.path().join("backups").display().to_string();
+    world.run(&["backup", "run", &store, "--node", &node]).await;
+    world.run(&["tenant", "clear", "fake", "--node", &node]).await;
+    world.run(&expire).await;
+    world.run(&["tenant", "set", "fake", "--retention", "10m", "--node", &node]).await;
+    assert_eq!(values(&mut connection, TOPIC).await, ["new"], "a limit that returns does not wait again");
+
+    let (restored, restored_listener) = start("", "").await;
+    restored.run(&["store", "expire", "-y", "--node", &restored.url(1)]).await;
+    restored.run(&["restore", "--from", &store, "--other-retention", "--to", &restored.url(1)]).await;
+    assert_eq!(values(&mut restored_listener.connect().await, TOPIC).await, ["new"], "nor does a restored one");
+
+    world.stop_node(1).await;
+    world.shift_clock(1, 60 * 24 * 3_600);
+    world.start_node(1).await;
+    assert_eq!(values(&mut listener.connect().await, TOPIC).await, ["new"], "a jump of the clock hides nothing more");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

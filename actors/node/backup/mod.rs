@@ -49,7 +49,6 @@ use tokio::time::Instant;
 
 use crate::backup::metrics::BackupMetrics;
 use crate::context::NodeContext;
-use crate::deletes::rules::Settled;
 use crate::runtime::supervision::{Actor, ActorAddress, ActorError, ChildSpec, ROOT, SelfRef};
 use crate::runtime::timestamp;
 use run::{BackupJob, BackupProgress, BackupRunError};
@@ -291,8 +290,7 @@ impl BackupActorState {
                 let age = newest.map(|began| context.now().saturating_sub(began));
                 let age = age.map(|age| Duration::from_nanos(u64::try_from(age).unwrap_or(0)));
                 if age.is_none_or(|age| age >= schedule.every.0) {
-                    let cluster = context.state.cluster().borrow().clone();
-                    let keep = Settled::new(&context, &cluster).has_schedule().then_some(schedule.keep);
+                    let keep = context.settings().is_schedule_settled().then_some(schedule.keep);
                     // Starting fails only if another backup is running. The next tick checks the schedule again.
                     let _ = self.begin(schedule.url.clone(), keep, false);
                 }

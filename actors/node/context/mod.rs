@@ -7,6 +7,7 @@ pub mod preview;
 pub mod progress;
 pub mod registry;
 mod retention;
+pub(crate) mod settled;
 pub mod state;
 pub mod transfers;
 

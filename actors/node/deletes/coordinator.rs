@@ -16,7 +16,7 @@ use crate::backup::rollback;
 use crate::maintenance::control::fence_all;
 use crate::maintenance::job::{Job, Worker};
 use crate::maintenance::progress::Progress;
-use crate::metadata::catalogue::{CatalogueError, change_catalogue};
+use crate::metadata::catalogue::{CatalogueError, change_catalogue, record_settings};
 
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
@@ -58,7 +58,7 @@ impl Coordinator {
         worker.storage.accept_retention(cluster, config.cluster.retention.removal_delay()).await?;
         let inputs = rules::RuleInputs::of(&config, cluster);
         if self.rules_checked != inputs {
-            rules::Settled::new(worker.context(), cluster).record(false).await?;
+            record_settings(worker.context(), false).await?;
             self.rules_checked = inputs;
         }
         Ok(())

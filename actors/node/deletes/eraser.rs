@@ -109,7 +109,7 @@ impl Job for Eraser {
         let config = context.config();
         let inputs = rules::RuleInputs::of(&config, &cluster);
         if self.rules.0 != inputs {
-            self.rules = (inputs, rules::freeing(&config, &cluster));
+            self.rules = (inputs, worker.storage.freeing_rules());
         }
         let Ok(deletes) = context.state.deletes().active() else { return false };
         if deletes.erasing.is_empty() && self.rules.1.is_empty() {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use millpond_core::class::ErrorClass;
 use millpond_core::cluster::{ClusterCommand, ClusterState, UndecodableObject};
+use millpond_core::id::ClusterVersion;
 
 use super::propose::{ProposeError, propose_command};
 use crate::context::messages::append::MetadataOutcome;
@@ -55,4 +56,28 @@ pub async fn update_catalogue<E: From<CatalogueError>, F: Future<Output = Result
         }
     }
     Err(CatalogueError::Conflict("other requests keep changing the same object".to_owned()).into())
+}
+
+/// Puts this node's retention rules and the tenant limits in force for Kafka's consumers without a wait.
+pub(crate) async fn settle_rules(context: &NodeContext) -> Result<(), CatalogueError> {
+    let mut outcome = Ok(());
+    // The metadata leader may be recording the same ones.
+    for _ in 0..ATTEMPTS {
+        if context.current_cluster().await?.version() < ClusterVersion::RECOVERY {
+            break;
+        }
+        outcome = record_settings(context, true).await;
+        if !matches!(outcome, Err(CatalogueError::Conflict(_))) {
+            break;
+        }
+    }
+    context.current_cluster().await?;
+    outcome
+}
+
+pub(crate) async fn record_settings(context: &NodeContext, ends_wait: bool) -> Result<(), CatalogueError> {
+    for command in context.settings().changes(ends_wait)? {
+        change_catalogue(context, command).await?;
+    }
+    Ok(())
 }

@@ -24,7 +24,7 @@ use millpond_core::query::scan::{ScanControl, ScanOptions, ShardScan};
 use millpond_core::query::scheduler::QueryId;
 use millpond_core::query::split::ReadOptions;
 use millpond_core::query::{QueryError, ShardView};
-use millpond_core::retention::{HiddenRecordsFilter, RetentionPolicy, RetentionRule};
+use millpond_core::retention::{HiddenRecordsFilter, RetentionPolicy};
 use millpond_core::storage::segment_list::SegmentList;
 use ractor::concurrency::oneshot;
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,6 @@ use crate::context::NodeContext;
 use crate::context::messages::{ReadRefusal, ReplicaMessage};
 use crate::context::preview::logged_view;
 use crate::context::state::LEADER_POLL;
-use crate::deletes::rules::{self, Settled};
 use crate::query::metrics::QueryMetrics;
 use crate::runtime::env::ThreadPoolKind;
 use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
@@ -131,6 +130,10 @@ enum ScanSliceOutcome {
     OutOfMemory,
 }
 
+fn reads(scope: &QueryScope, tenant: &str) -> bool {
+    scope.tenant.as_ref().is_none_or(|tenants| tenants.split('|').any(|read| read == tenant))
+}
+
 /// Stops a scan when dropped.
 struct StopScanOnDrop(Arc<AtomicBool>);
 
@@ -181,32 +184,25 @@ impl ShardReaderFactory {
     /// Retention uses this node's clock, clamped to the clocks of its peers. Shard time is unsuitable, because it does not advance on an
     /// idle shard and differs between the shards of one query.
     pub(super) fn hidden(&self, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
-        self.hidden_by(self.context.config().cluster.retention.limits().age, self.rules(scope), scope)
+        self.hidden_by(self.context.config().cluster.retention.limits().age, scope)
     }
 
     /// Like [`Self::hidden`], for a reader by offset, which gets the records past `retention.age` while they are stored.
     pub(super) fn skipped(&self, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
-        self.hidden_by(None, self.rules(scope), scope)
+        self.hidden_by(None, scope)
     }
 
-    /// Like [`Self::skipped`], without what only a new rule hides. That may be a mistake, and a consumer would not return to the records.
+    /// Like [`Self::skipped`], without what only a new rule or a jump of the clocks hides. Either may be a mistake, and a consumer would
+    /// not return to the records.
     pub(super) fn skipped_by_consumers(&self, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
-        let cluster = self.context.state.cluster().borrow().clone();
-        self.hidden_by(None, Settled::new(&self.context, &cluster).narrow(self.rules(scope)), scope)
+        let rules = self.context.settings().settled_rules(|tenant| reads(scope, tenant));
+        let hidden = RetentionPolicy { rules, ..RetentionPolicy::default() }.hidden(self.context.removal_time());
+        hidden.into_iter().chain(scope.hidden()).collect()
     }
 
-    fn rules(&self, scope: &QueryScope) -> Vec<RetentionRule> {
-        let is_read = |name: &str| scope.tenant.as_ref().is_none_or(|all| all.split('|').any(|tenant| tenant == name));
-        rules::all(&self.context.config(), &self.context.state.cluster().borrow(), is_read)
-    }
-
-    fn hidden_by(
-        &self,
-        age: Option<Duration>,
-        rules: Vec<RetentionRule>,
-        scope: &QueryScope,
-    ) -> Vec<HiddenRecordsFilter> {
+    fn hidden_by(&self, age: Option<Duration>, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
         let now = self.context.state.time().clamped_now(self.context.env.clock.now());
+        let rules = self.context.settings().rules(|tenant| reads(scope, tenant));
         RetentionPolicy { age, shard_bytes: None, rules }.hidden(now).into_iter().chain(scope.hidden()).collect()
     }
 

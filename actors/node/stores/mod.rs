@@ -20,9 +20,8 @@ use millpond_core::storage::tier::{audit, shard_prefix};
 use crate::backup::peer;
 use crate::backup::store::BackupStoreError;
 use crate::deletes::requests::DeleteError;
-use crate::deletes::rules::Settled;
 use crate::maintenance::StorageHandle;
-use crate::metadata::catalogue::{CatalogueError, change_catalogue};
+use crate::metadata::catalogue::{CatalogueError, change_catalogue, settle_rules};
 use crate::runtime::env::store::{ObjectStore, StoreError};
 use crate::stores::ownership::{Ownership, OwnershipError};
 use crate::tier::TierDirectory;
@@ -65,9 +64,7 @@ impl StorageHandle {
             self.renew_grace(&hidden_deletes(&cluster)?).await?;
         }
         self.accept_retention(&cluster, Duration::ZERO).await?;
-        Settled::new(&self.context, &cluster).record(true).await?;
-        self.current_cluster().await?;
-        Ok(())
+        Ok(settle_rules(&self.context).await?)
     }
 
     async fn renew_grace(&self, requests: &[Versioned<DeleteRequest>]) -> Outcome {

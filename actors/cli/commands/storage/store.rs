@@ -82,8 +82,8 @@ enum Command {
     },
     /// Remove what has expired after a stricter retention or a jump of the clocks, without waiting a day
     ///
-    /// Reload every node first. A node that still has the old settings keeps the records. This also ends the wait of a
-    /// new backup schedule, and of a new rule for Kafka's consumers. After a jump, it restarts the grace periods of delete requests.
+    /// Reload every node first. A node that still has the old settings keeps the records. This also ends the wait of
+    /// new rules and tenant limits for Kafka's consumers. After a jump, it restarts the grace periods of delete requests.
     Expire(ChangeArgs),
 }
 
@@ -136,8 +136,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             say!("this cluster no longer uses {url}")?;
         }
         Command::Expire(change) => {
-            let danger =
-                "This removes the records beyond the retention limits for good; `millpond doctor` says what waits.";
+            let danger = "This removes the records beyond the retention limits for good; `millpond doctor` says what waits. Kafka's \
+                 consumers will skip what new rules and tenant limits hide.";
             change.send(danger, "/api/v1/stores/expire", json!({})).await?;
             say!("the node's retention limits are in force")?;
         }

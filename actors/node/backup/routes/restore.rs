@@ -27,7 +27,7 @@ use crate::http::common::body::read_json_limited;
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
-use crate::metadata::catalogue::change_catalogue;
+use crate::metadata::catalogue::{change_catalogue, settle_rules};
 use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
 use crate::metadata::routes::cluster::forward_command;
 use crate::security::audit::AuditDetail;
@@ -106,9 +106,11 @@ async fn step(context: NodeContext, request: Request) -> Result<Response, Reques
     }
     let mut report = RestoreStepReport::default();
     let action = match step {
-        RestoreStep::Begin => "started".to_owned(),
+        // The backup's rules and limits are no mistake, and hide restored records.
+        RestoreStep::Begin => settle_rules(&context).await.map(|()| "started".to_owned())?,
         RestoreStep::Limits(tenants) => {
             set_limits(&context, &tenants).await?;
+            settle_rules(&context).await?;
             format!("set limits for {}", tenants.into_keys().collect::<Vec<_>>().join(", "))
         }
         RestoreStep::End { records } => format!("stored all {records} records"),
