@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use base64::Engine as _;
 use millpond_api::health::ProblemCause;
+use millpond_api::replicas::ReplicaStatus;
 use millpond_client::http::{PushStreamEncoder, RetryingPushClient, encode};
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, files, now, wait_until};
@@ -58,6 +59,15 @@ async fn start(nodes: u64) -> (TestCluster, Vec<SmallDisk>) {
     let disks: Vec<SmallDisk> = world.cluster.nodes.iter().map(|node| SmallDisk::for_data_dir(&node.data)).collect();
     world.start_all().await;
     push_old_records(&world).await;
+    // A segment that no snapshot lists yet would be removed at the next start.
+    for id in 1..=nodes {
+        wait_until("the records are sealed", 2 * WAIT_TIMEOUT, async || {
+            let replicas: Vec<ReplicaStatus> = world.get_decoded(id, "/api/v1/replicas").await;
+            let is_sealed = |replica: &ReplicaStatus| replica.head_bytes == 0 && replica.next_offset.0 == 96;
+            if replicas.iter().any(is_sealed) { Ok(()) } else { Err(format!("{replicas:?}")) }
+        })
+        .await;
+    }
     wait_for_segments(&disks, |bytes| bytes >= 12 << 20).await;
     (world, disks)
 }
