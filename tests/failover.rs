@@ -149,6 +149,7 @@ async fn a_node_that_is_in_no_cluster_does_not_answer_for_one() {
         let out = succeed(&nodes, command).await;
         assert!(out.contains(expected), "{command}: {out}");
     }
+    succeed(&nodes, &format!("backup run {}/backups", world.dir.path().display())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

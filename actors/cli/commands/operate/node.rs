@@ -155,6 +155,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 
 async fn list(args: &NodeListArgs) -> Result<()> {
     let cluster = cluster(&args.nodes).await?;
+    if cluster.copies == 0 {
+        eprintln!("node {} has not formed or joined a cluster yet; ask another node", cluster.seen_from);
+    }
     if args.json {
         say!("{}", serde_json::to_string_pretty(&cluster)?)?;
         return Ok(());

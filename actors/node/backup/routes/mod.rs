@@ -52,9 +52,8 @@ async fn begin(backups: BackupHandle, mut request: Request) -> Response {
     match backups.begin(url, request.full).await {
         Ok(id) => json(StatusCode::ACCEPTED, &BackupStarted { id }),
         Err(refusal @ BeginBackupError::AlreadyRunning(_)) => refused(StatusCode::CONFLICT, refusal.to_string()),
-        Err(refusal @ (BeginBackupError::NotFormed | BeginBackupError::Restarted)) => {
-            refused(StatusCode::SERVICE_UNAVAILABLE, refusal.to_string())
-        }
+        Err(refusal @ BeginBackupError::NotFormed) => unavailable(refusal).into_response(),
+        Err(refusal @ BeginBackupError::Restarted) => refused(StatusCode::SERVICE_UNAVAILABLE, refusal.to_string()),
     }
 }
 
