@@ -124,7 +124,7 @@ async fn a_consumer_skips_what_a_new_rule_or_tenant_limit_hides_only_after_the_w
     let store = world.dir.path().join("backups").display().to_string();
     world.run(&["backup", "run", &store, "--node", &node]).await;
     world.run(&["tenant", "clear", "fake", "--node", &node]).await;
-    world.run(&expire).await;
+    assert_eq!(values(&mut connection, TOPIC).await, ["old", "new"]);
     world.run(&["tenant", "set", "fake", "--retention", "10m", "--node", &node]).await;
     assert_eq!(values(&mut connection, TOPIC).await, ["new"], "a limit that returns does not wait again");
 
@@ -137,6 +137,22 @@ async fn a_consumer_skips_what_a_new_rule_or_tenant_limit_hides_only_after_the_w
     world.shift_clock(1, 60 * 24 * 3_600);
     world.start_node(1).await;
     assert_eq!(values(&mut listener.connect().await, TOPIC).await, ["new"], "a jump of the clock hides nothing more");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn while_a_rule_is_new_a_consumer_goes_by_the_rules_that_it_replaced_and_by_no_earlier_ones() {
+    let rule =
+        |topics, age| format!("[[retention.rules]]\nselector = '{{kafka_topic=~\"{topics}\"}}'\nage = '{age}'\n");
+    let (mut world, listener) = start("", &(rule("orders", "1h") + &rule(".+", "30d"))).await;
+    let (mut connection, node) = (listener.connect().await, world.url(1));
+    let sent = [Message { timestamp: message("").timestamp - 2 * 3_600_000, ..message("old") }, message("new")];
+    assert_eq!(connection.produce(TOPIC, 0, &batch(None, &sent)).await.unwrap(), Ok(0));
+    for (age, expected) in [("1h", &["new"][..]), ("30d", &["old", "new"]), ("30m", &["old", "new"])] {
+        world.run(&["store", "expire", "-y", "--node", &node]).await;
+        world.cluster.set_cluster_settings(&rule(".+", age)).unwrap();
+        world.run(&["config", "reload", "--node", &node]).await;
+        assert_eq!(values(&mut connection, TOPIC).await, expected, "{age}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -77,13 +77,17 @@ impl Settings<'_> {
     pub(crate) fn freeing(&self) -> impl Iterator<Item = (RetentionRule, i64)> {
         self.rules_that_free().filter_map(|rule| {
             let since = self.cluster.catalogue().get::<RuleRecord>(&freeing_name(&rule)).ok()??.value.since;
-            Some((rule, since.saturating_add(nanos(self.config.cluster.retention.removal_delay()))))
+            Some((rule, since.saturating_add(self.delay())))
         })
+    }
+
+    fn delay(&self) -> i64 {
+        nanos(self.config.cluster.retention.removal_delay())
     }
 
     fn has_waited(&self, since: i64) -> bool {
         let now = || self.context.state.time().without_jumps(self.context.now());
-        since == 0 || since.saturating_add(nanos(self.config.cluster.retention.removal_delay())) <= now()
+        since == 0 || since.saturating_add(self.delay()) <= now()
     }
 
     /// A new cluster has no earlier settings to go by, and neither has one whose upgrade is unfinished.
@@ -103,27 +107,34 @@ impl Settings<'_> {
         self.is_settled(&self.schedule_name())
     }
 
-    /// Like [`Self::rules`], but narrows each new rule to what it hides together with the settled ones that were removed.
+    /// Like [`Self::rules`], but narrows each new rule to what it hides together with the settled ones that it may replace: those
+    /// that were removed at most one wait before it came.
     pub(crate) fn settled_rules(&self, include: impl Fn(&str) -> bool) -> Vec<RetentionRule> {
         let (mut rules, new): (Vec<_>, Vec<_>) =
             self.rules(&include).into_iter().partition(|rule| self.is_settled(&hiding_name(rule)));
         if new.is_empty() {
             return rules;
         }
-        let records = self.cluster.catalogue().all::<RuleRecord>().into_iter().flatten().map(|record| record.value);
-        let mut removed: Vec<_> = records.filter(|it| self.has_waited(it.since)).filter_map(|it| it.hides).collect();
-        removed.retain(|rule| rule.tenant.as_deref().is_none_or(&include) && !rules.contains(rule));
+        let catalogue = self.cluster.catalogue();
+        let records = catalogue.all::<RuleRecord>().into_iter().flatten().map(|record| record.value);
+        let settled = records.filter(|it| self.has_waited(it.since)).filter_map(|it| Some((it.hides?, it.removed)));
+        let removed: Vec<_> =
+            settled.filter(|(old, _)| old.tenant.as_deref().is_none_or(&include) && !rules.contains(old)).collect();
         for rule in new {
-            // Usually only the age has changed, and 64 rules need not become 4,096.
-            let is_same = |old: &RetentionRule| (&old.tenant, &old.matchers) == (&rule.tenant, &rule.matchers);
-            let has_same = removed.iter().any(is_same);
-            rules.extend(removed.iter().filter(|old| !has_same || is_same(old)).filter_map(|old| rule.overlap(old)));
+            let record = catalogue.get::<RuleRecord>(&hiding_name(&rule)).ok().flatten();
+            let earliest = record.map_or(self.context.now(), |it| it.value.since).saturating_sub(self.delay());
+            let replaced = removed.iter().filter(|(_, at)| at.is_none_or(|at| at > earliest)).map(|(old, _)| old);
+            // Usually only the age has changed. That rule covers those of a greater age, so 64 rules need not become 4,096.
+            let is_same = |old: &&RetentionRule| (&old.tenant, &old.matchers) == (&rule.tenant, &rule.matchers);
+            let same = replaced.clone().filter(is_same).min_by_key(|old| old.age);
+            let stricter = replaced.filter(|old| same.is_none_or(|same| old.age.max(rule.age) < same.age));
+            rules.extend(stricter.chain(same).filter_map(|old| rule.overlap(old)));
         }
         rules
     }
 
     /// Returns the commands that record the new settings and forget those that are gone. With `ends_wait`, they settle the rules
-    /// that hide, and forget nothing, because the leader may have other settings.
+    /// that hide and their removal, but forget nothing, because the leader may have other settings.
     pub(crate) fn changes(&self, ends_wait: bool) -> Result<Vec<ClusterCommand>, UndecodableObject> {
         let now = self.context.now();
         let new = RuleRecord { since: now, ..RuleRecord::default() };
@@ -136,7 +147,6 @@ impl Settings<'_> {
                 wanted.insert(name, RuleRecord { since, hides, removed: None });
             }
         }
-        let is_needed = wanted.values().any(|record| record.since != 0 && record.hides.is_some());
         // A setting that a wrong clock has dated is recorded again.
         let latest = now.saturating_add(nanos(limits::STORED_TIME_AHEAD_MAX));
         let mut changes = Vec::new();
@@ -145,10 +155,13 @@ impl Settings<'_> {
             let next = match wanted.remove(&old.name) {
                 Some(new) if new.since == 0 || since > latest => Some(new),
                 Some(_) => continue,
-                None if ends_wait => continue,
-                None if hides.is_none() || !self.has_waited(since) => None,
-                None if !is_needed && removed.is_some_and(|removed| self.has_waited(removed)) => None,
-                None => Some(RuleRecord { removed: removed.or(Some(now)), ..old.value.clone() }),
+                None if hides.is_none() || !self.has_waited(since) => ends_wait.then(|| old.value.clone()),
+                None if ends_wait => Some(RuleRecord { removed: Some(0), ..old.value.clone() }),
+                // A rule that came at the end of this one's wait needs it for another.
+                None if removed.is_some_and(|at| self.has_waited(at.saturating_add(self.delay()))) => None,
+                None => {
+                    Some(RuleRecord { removed: removed.filter(|at| *at <= latest).or(Some(now)), ..old.value.clone() })
+                }
             };
             if next.as_ref() != Some(&old.value) {
                 changes.push(next.map_or_else(|| old.remove(), |next| old.replace(&next)));
