@@ -96,11 +96,15 @@ impl DeleteRequest {
         }
     }
 
-    /// Restarts the grace period, unless that would shorten it.
+    /// Restarts the grace period, which never shortens it.
     #[must_use]
     pub fn renew(self, now: i64, grace: Duration) -> Self {
-        let erase_at = now.saturating_add(nanos(grace));
-        if erase_at > self.erase_at { Self { erase_at, renewed: Some(now), ..self } } else { self }
+        let (erase_at, renewed) = (self.erase_at.max(now.saturating_add(nanos(grace))), self.grace_start().max(now));
+        Self { erase_at, renewed: Some(renewed), ..self }
+    }
+
+    pub fn grace_start(&self) -> i64 {
+        self.renewed.unwrap_or(self.created)
     }
 
     pub fn is_done(&self) -> bool {

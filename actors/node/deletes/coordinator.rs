@@ -107,7 +107,7 @@ impl Coordinator {
             }
             let since = earlier.get(&request.version).copied().unwrap_or_else(Instant::now);
             self.hidden_since.insert(request.version, since);
-            let (erase_at, began) = (request.value.erase_at, request.value.renewed.unwrap_or(request.value.created));
+            let (erase_at, began) = (request.value.erase_at, request.value.grace_start());
             watched >= erase_at || since.elapsed() >= grace && (now >= erase_at || time.is_from_wrong_clock(began, now))
         });
     }
