@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use hyper::Method;
 use millpond_api::pipelines::PIPELINE_PATH;
+use millpond_api::replicas::ReplicaStatus;
+use millpond_core::id::ShardId;
 use millpond_core::kafka::error::ErrorCode;
 use millpond_core::protocol::kafka::{Header, Message, Producer};
 use millpond_testbed::kafka::batch;
@@ -123,15 +125,11 @@ async fn a_consumer_skips_what_a_new_rule_or_tenant_limit_hides_only_after_the_w
 
     let store = world.dir.path().join("backups").display().to_string();
     world.run(&["backup", "run", &store, "--node", &node]).await;
-    world.run(&["tenant", "clear", "fake", "--node", &node]).await;
-    assert_eq!(values(&mut connection, TOPIC).await, ["old", "new"]);
-    world.run(&["tenant", "set", "fake", "--retention", "10m", "--node", &node]).await;
-    assert_eq!(values(&mut connection, TOPIC).await, ["new"], "a limit that returns does not wait again");
 
     let (restored, restored_listener) = start("", "").await;
     restored.run(&["store", "expire", "-y", "--node", &restored.url(1)]).await;
     restored.run(&["restore", "--from", &store, "--other-retention", "--to", &restored.url(1)]).await;
-    assert_eq!(values(&mut restored_listener.connect().await, TOPIC).await, ["new"], "nor does a restored one");
+    assert_eq!(values(&mut restored_listener.connect().await, TOPIC).await, ["new"], "a restored limit does not wait");
 
     world.stop_node(1).await;
     world.shift_clock(1, 60 * 24 * 3_600);
@@ -140,17 +138,31 @@ async fn a_consumer_skips_what_a_new_rule_or_tenant_limit_hides_only_after_the_w
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_a_rule_is_new_a_consumer_goes_by_the_rules_that_it_replaced_and_by_no_earlier_ones() {
+async fn while_rules_keep_changing_a_consumer_skips_exactly_what_all_of_them_hide() {
     let rule =
         |topics, age| format!("[[retention.rules]]\nselector = '{{kafka_topic=~\"{topics}\"}}'\nage = '{age}'\n");
     let (mut world, listener) = start("", &(rule("orders", "1h") + &rule(".+", "30d"))).await;
     let (mut connection, node) = (listener.connect().await, world.url(1));
     let sent = [Message { timestamp: message("").timestamp - 2 * 3_600_000, ..message("old") }, message("new")];
     assert_eq!(connection.produce(TOPIC, 0, &batch(None, &sent)).await.unwrap(), Ok(0));
-    for (age, expected) in [("1h", &["new"][..]), ("30d", &["old", "new"]), ("30m", &["old", "new"])] {
-        world.run(&["store", "expire", "-y", "--node", &node]).await;
+    world.run(&["store", "expire", "-y", "--node", &node]).await;
+    let applied = async |world: &TestCluster| {
+        let replicas: Vec<ReplicaStatus> = world.get_decoded(1, "/api/v1/replicas").await;
+        replicas.iter().find(|replica| replica.shard == ShardId::METADATA).unwrap().applied.0
+    };
+    let (hidden, shown) = (&["new"][..], &["old", "new"][..]);
+    for (age, expected) in
+        [("1h", hidden), ("70m", hidden), ("1m", hidden), ("30d", shown), ("30m", shown), ("1h", shown)]
+    {
+        let before = applied(&world).await;
         world.cluster.set_cluster_settings(&rule(".+", age)).unwrap();
         world.run(&["config", "reload", "--node", &node]).await;
+        assert_eq!(values(&mut connection, TOPIC).await, expected, "{age}, at once");
+        wait_until("the new rule is recorded, and the old one forgotten", WAIT_TIMEOUT, async || {
+            let index = applied(&world).await;
+            if index >= before + 2 { Ok(()) } else { Err(index.to_string()) }
+        })
+        .await;
         assert_eq!(values(&mut connection, TOPIC).await, expected, "{age}");
     }
 }

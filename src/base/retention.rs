@@ -150,11 +150,29 @@ impl RetentionRule {
         xxh3_64(&rmp_serde::to_vec(self).expect("serializing plain data cannot fail"))
     }
 
-    /// Returns the rule that hides what both hide, or `None` if they are for different tenants.
-    pub fn overlap(&self, other: &Self) -> Option<Self> {
-        let tenant = self.tenant.clone().or_else(|| other.tenant.clone());
-        let (matchers, age) = ([&self.matchers[..], &other.matchers].concat(), self.age.max(other.age));
-        (other.tenant.is_none() || other.tenant == tenant).then_some(Self { tenant, matchers, age })
+    /// Returns rules for the records that both this rule and one of `others` hide.
+    pub fn overlap<'a>(&self, others: impl Iterator<Item = &'a Self>) -> Vec<Self> {
+        let both = |other: &Self| {
+            let tenant = self.tenant.clone().or_else(|| other.tenant.clone());
+            let added = other.matchers.iter().filter(|matcher| !self.matchers.contains(matcher));
+            let (matchers, age) = (self.matchers.iter().chain(added).cloned().collect(), self.age.max(other.age));
+            (other.tenant.is_none() || other.tenant == tenant).then_some(Self { tenant, matchers, age })
+        };
+        let mut all: Vec<_> = others.filter_map(both).collect();
+        all.sort_by_key(|rule| (rule.matchers.len(), rule.tenant.is_some(), rule.age));
+        let mut needed: Vec<Self> = Vec::new();
+        for rule in all {
+            if !needed.iter().any(|wider| wider.includes(&rule)) {
+                needed.push(rule);
+            }
+        }
+        needed
+    }
+
+    fn includes(&self, other: &Self) -> bool {
+        self.age <= other.age
+            && (self.tenant.is_none() || self.tenant == other.tenant)
+            && self.matchers.iter().all(|matcher| other.matchers.contains(matcher))
     }
 
     /// Returns the timestamp before which matching records have expired at `now`.

@@ -28,9 +28,9 @@ struct RuleRecord {
     since: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     hides: Option<RetentionRule>,
-    /// When a settled rule was removed. That may be a mistake too, so it does not wait again if it returns in time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    removed: Option<i64>,
+    /// While `hides` waits: the part of it that the rules before it have hidden for long enough.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    inherited: Vec<RetentionRule>,
 }
 
 impl CatalogueValue for RuleRecord {
@@ -107,66 +107,69 @@ impl Settings<'_> {
         self.is_settled(&self.schedule_name())
     }
 
-    /// Like [`Self::rules`], but narrows each new rule to what it hides together with the settled ones that it may replace: those
-    /// that were removed at most one wait before it came.
+    /// Like [`Self::rules`], but only for the records that every setting during the last wait would hide.
     pub(crate) fn settled_rules(&self, include: impl Fn(&str) -> bool) -> Vec<RetentionRule> {
-        let (mut rules, new): (Vec<_>, Vec<_>) =
-            self.rules(&include).into_iter().partition(|rule| self.is_settled(&hiding_name(rule)));
-        if new.is_empty() {
-            return rules;
+        let rules = self.rules(&include);
+        let (mut settled, new): (Vec<_>, Vec<_>) =
+            rules.iter().cloned().partition(|it| self.is_settled(&hiding_name(it)));
+        if !new.is_empty() {
+            let replaced = self.replaced(&rules, include);
+            settled.extend(new.iter().flat_map(|rule| self.inherited(rule, &replaced)));
         }
-        let catalogue = self.cluster.catalogue();
-        let records = catalogue.all::<RuleRecord>().into_iter().flatten().map(|record| record.value);
-        let settled = records.filter(|it| self.has_waited(it.since)).filter_map(|it| Some((it.hides?, it.removed)));
-        let removed: Vec<_> =
-            settled.filter(|(old, _)| old.tenant.as_deref().is_none_or(&include) && !rules.contains(old)).collect();
-        for rule in new {
-            let record = catalogue.get::<RuleRecord>(&hiding_name(&rule)).ok().flatten();
-            let earliest = record.map_or(self.context.now(), |it| it.value.since).saturating_sub(self.delay());
-            let replaced = removed.iter().filter(|(_, at)| at.is_none_or(|at| at > earliest)).map(|(old, _)| old);
-            // Usually only the age has changed. That rule covers those of a greater age, so 64 rules need not become 4,096.
-            let is_same = |old: &&RetentionRule| (&old.tenant, &old.matchers) == (&rule.tenant, &rule.matchers);
-            let same = replaced.clone().filter(is_same).min_by_key(|old| old.age);
-            let stricter = replaced.filter(|old| same.is_none_or(|same| old.age.max(rule.age) < same.age));
-            rules.extend(stricter.chain(same).filter_map(|old| rule.overlap(old)));
-        }
-        rules
+        settled
     }
 
-    /// Returns the commands that record the new settings and forget those that are gone. With `ends_wait`, they settle the rules
-    /// that hide and their removal, but forget nothing, because the leader may have other settings.
+    /// Returns what has settled of the recorded rules that `rules` lacks.
+    fn replaced(&self, rules: &[RetentionRule], include: impl Fn(&str) -> bool) -> Vec<RetentionRule> {
+        let records = self.cluster.catalogue().all::<RuleRecord>().into_iter().flatten().map(|record| record.value);
+        let settled = records.filter_map(|RuleRecord { since, hides, inherited }| {
+            let rule = hides.filter(|rule| rule.tenant.as_deref().is_none_or(&include) && !rules.contains(rule))?;
+            Some(if self.has_waited(since) { vec![rule] } else { inherited })
+        });
+        settled.flatten().collect()
+    }
+
+    fn inherited(&self, rule: &RetentionRule, replaced: &[RetentionRule]) -> Vec<RetentionRule> {
+        let record = self.cluster.catalogue().get::<RuleRecord>(&hiding_name(rule)).ok().flatten();
+        let mut inherited = rule.overlap(record.iter().flat_map(|record| &record.value.inherited).chain(replaced));
+        // This bounds the record and each read. Consumers then get more, which loses nothing.
+        inherited.truncate(limits::RETENTION_INHERITED_MAX);
+        inherited
+    }
+
+    /// Returns the commands that record the new settings and forget those that are gone. `ends_wait` settles the rules that hide, and
+    /// forgets no other record, because the leader may have other settings.
     pub(crate) fn changes(&self, ends_wait: bool) -> Result<Vec<ClusterCommand>, UndecodableObject> {
         let now = self.context.now();
         let new = RuleRecord { since: now, ..RuleRecord::default() };
         let mut wanted: BTreeMap<_, _> =
             self.rules_that_free().map(|rule| (freeing_name(&rule), new.clone())).collect();
         if self.cluster.version() >= ClusterVersion::RECOVERY {
-            let hiding = self.rules(|_| true).into_iter().map(|rule| (hiding_name(&rule), Some(rule)));
-            for (name, hides) in hiding.chain([(self.schedule_name(), None)]) {
-                let since = if ends_wait && hides.is_some() || self.is_settled(&name) { 0 } else { now };
-                wanted.insert(name, RuleRecord { since, hides, removed: None });
+            let rules = self.rules(|_| true);
+            let replaced = self.replaced(&rules, |_| true);
+            for rule in rules {
+                let name = hiding_name(&rule);
+                let waits = !ends_wait && !self.is_settled(&name);
+                let (since, inherited) = if waits { (now, self.inherited(&rule, &replaced)) } else { (0, Vec::new()) };
+                wanted.insert(name, RuleRecord { since, hides: Some(rule), inherited });
             }
+            wanted.insert(self.schedule_name(), if self.is_schedule_settled() { RuleRecord::default() } else { new });
         }
         // A setting that a wrong clock has dated is recorded again.
         let latest = now.saturating_add(nanos(limits::STORED_TIME_AHEAD_MAX));
-        let mut changes = Vec::new();
+        let (mut changed, mut gone) = (Vec::new(), Vec::new());
         for old in self.cluster.catalogue().all::<RuleRecord>()? {
-            let RuleRecord { since, ref hides, removed } = old.value;
-            let next = match wanted.remove(&old.name) {
-                Some(new) if new.since == 0 || since > latest => Some(new),
-                Some(_) => continue,
-                None if hides.is_none() || !self.has_waited(since) => ends_wait.then(|| old.value.clone()),
-                None if ends_wait => Some(RuleRecord { removed: Some(0), ..old.value.clone() }),
-                // A rule that came at the end of this one's wait needs it for another.
-                None if removed.is_some_and(|at| self.has_waited(at.saturating_add(self.delay()))) => None,
-                None => {
-                    Some(RuleRecord { removed: removed.filter(|at| *at <= latest).or(Some(now)), ..old.value.clone() })
-                }
+            let Some(mut new) = wanted.remove(&old.name) else {
+                gone.extend((!ends_wait || old.value.hides.is_some()).then(|| old.remove()));
+                continue;
             };
-            if next.as_ref() != Some(&old.value) {
-                changes.push(next.map_or_else(|| old.remove(), |next| old.replace(&next)));
+            if new.since != 0 && old.value.since <= latest {
+                new.since = old.value.since;
             }
+            changed.extend((new != old.value).then(|| old.replace(&new)));
         }
-        Ok(wanted.iter().map(|(name, new)| ClusterCommand::create_object(name, new)).chain(changes).collect())
+        // A rule is forgotten only after others have inherited from it.
+        let created = wanted.iter().map(|(name, new)| ClusterCommand::create_object(name, new));
+        Ok(created.chain(changed).chain(gone).collect())
     }
 }

@@ -12,6 +12,8 @@ pub const CATALOGUE_OBJECT_BYTES_MAX: usize = 64 * KIB;
 pub const CATALOGUE_OBJECT_BYTES_RAISED_MAX: usize = 384 * KIB;
 /// The maximum length of an object's name.
 pub const CATALOGUE_NAME_BYTES_MAX: usize = 255;
+/// The most parts of replaced retention rules that a new one keeps hiding from consumers while it waits.
+pub const RETENTION_INHERITED_MAX: usize = 16;
 /// The maximum number of objects of one kind. There is one for each tenant with its own retention.
 pub const CATALOGUE_OBJECTS_PER_KIND_MAX: usize = 16_384;
 /// The maximum total size of the objects of one kind. Every node keeps them in memory, and writes them with each metadata snapshot.
