@@ -33,6 +33,17 @@ struct RuleRecord {
     inherited: Vec<RetentionRule>,
 }
 
+impl RuleRecord {
+    /// Takes the record's size from `room`, and leaves out what is inherited if it does not fit. A full catalogue would record no change.
+    fn within(mut self, room: &mut usize) -> Self {
+        if self.encode().len() > limits::CATALOGUE_OBJECT_BYTES_RAISED_MAX.min(*room) {
+            self.inherited.clear();
+        }
+        *room = room.saturating_sub(self.encode().len());
+        self
+    }
+}
+
 impl CatalogueValue for RuleRecord {
     const KIND: &'static str = "retention rule";
 }
@@ -147,11 +158,12 @@ impl Settings<'_> {
         if self.cluster.version() >= ClusterVersion::RECOVERY {
             let rules = self.rules(|_| true);
             let replaced = self.replaced(&rules, |_| true);
+            let mut room = limits::CATALOGUE_BYTES_PER_KIND_MAX / 4;
             for rule in rules {
                 let name = hiding_name(&rule);
                 let waits = !ends_wait && !self.is_settled(&name);
                 let (since, inherited) = if waits { (now, self.inherited(&rule, &replaced)) } else { (0, Vec::new()) };
-                wanted.insert(name, RuleRecord { since, hides: Some(rule), inherited });
+                wanted.insert(name, RuleRecord { since, hides: Some(rule), inherited }.within(&mut room));
             }
             wanted.insert(self.schedule_name(), if self.is_schedule_settled() { RuleRecord::default() } else { new });
         }
@@ -171,5 +183,21 @@ impl Settings<'_> {
         // A rule is forgotten only after others have inherited from it.
         let created = wanted.iter().map(|(name, new)| ClusterCommand::create_object(name, new));
         Ok(created.chain(changed).chain(gone).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_give_up_what_they_inherit_rather_than_exceed_the_room_or_the_size_of_an_object() {
+        let kept = |bytes: usize, mut room: usize| {
+            let rule = RetentionRule { tenant: Some("t".repeat(bytes)), matchers: Vec::new(), age: Duration::ZERO };
+            let record = RuleRecord { inherited: vec![rule], ..RuleRecord::default() };
+            (0..1_000).filter(|_| !record.clone().within(&mut room).inherited.is_empty()).count()
+        };
+        assert_eq!(kept(10_000, 35_000), 3);
+        assert_eq!(kept(limits::CATALOGUE_OBJECT_BYTES_RAISED_MAX, usize::MAX), 0);
     }
 }
