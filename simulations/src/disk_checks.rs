@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use millpond_actors::metadata::StoredDataDirGenerations;
 use millpond_core::cluster::StaleDataDirDetector;
-use millpond_core::id::ShardId;
+use millpond_core::id::{Offset, ShardId};
+use millpond_core::storage::disk::Disk as _;
 use millpond_core::storage::lossy::LossyDisk;
 use millpond_core::storage::registry::NodeMetadataFile;
 use millpond_core::storage::repair::{self, SegmentHealth};
@@ -31,6 +32,7 @@ pub fn verify_snapshot_files(disk: &LossyDisk, shard: &str) -> Option<String> {
     }
     files.segments.iter().find_map(|meta| match repair::check_segment(&disk, shard, meta.from) {
         Ok(SegmentHealth::Intact(_)) => None,
+        Ok(SegmentHealth::Reencoded(_)) if was_reencoded(&disk, shard, meta.from) => None,
         Ok(SegmentHealth::Unreferenced | SegmentHealth::Reencoded(_)) => {
             Some(format!("{} does not match the snapshot", meta.name()))
         }
@@ -39,6 +41,16 @@ pub fn verify_snapshot_files(disk: &LossyDisk, shard: &str) -> Option<String> {
         }
         Err(error) => Some(format!("cannot read {}: {error}", meta.name())),
     })
+}
+
+/// Returns true if the previous snapshot had an outdated entry too. A rewrite that stops between its two renames leaves one, which is
+/// for the scrubber to correct: a transfer does not read the bundles that it keeps.
+fn was_reencoded(disk: &LossyDisk, shard: ShardId, offset: Offset) -> bool {
+    let dir = segment::shard_dir(shard);
+    let earlier = disk.copy_dir(&dir);
+    let newest = earlier.list(&dir).into_iter().flatten().filter(|name| name.ends_with(".redb")).max();
+    newest.is_some_and(|name| earlier.remove(&format!("{dir}/{name}")).is_ok())
+        && matches!(repair::check_segment(&earlier, shard, offset), Ok(SegmentHealth::Reencoded(_)))
 }
 
 /// Returns true if every other member can recognize `copy` as a stale copy of `node`'s data directory, because it has durably recorded a

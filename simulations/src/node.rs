@@ -409,6 +409,7 @@ impl SimNode {
 
     /// Creates a second process with this node's id, on a copy of its disk. The cluster must make that process exit.
     pub fn duplicate(&self, copy: LossyDisk) -> Arc<Self> {
+        self.observed.count_duplicate(self.id, 1);
         let state = SimNodeState {
             is_duplicate: true,
             has_lost_data: true,
@@ -526,6 +527,7 @@ impl SimNode {
                 }
                 if state.is_duplicate && expected {
                     state.desired_state = DesiredNodeState::Lost;
+                    self.observed.count_duplicate(self.id, -1);
                     self.observed.saw("clone turned away");
                 } else if *end == ExitReason::BadDataDir && expected {
                     state.desired_state = DesiredNodeState::Lost;

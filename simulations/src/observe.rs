@@ -173,6 +173,8 @@ struct ObserverState {
     spares: BTreeSet<u64>,
     /// Whether a copy of the cluster or a wrong store is in use, so that events no longer describe one history.
     is_forked: bool,
+    /// How many duplicate processes of each node are running.
+    duplicates: BTreeMap<u64, i64>,
 }
 
 /// Collects the trace, violations and coverage counters of one run.
@@ -226,6 +228,10 @@ impl SimulationObserver {
     pub fn mark_non_member(&self, node: NodeId) {
         let now = self.trace.elapsed();
         self.state().groups.non_member(node.0, now);
+    }
+
+    pub fn count_duplicate(&self, node: NodeId, change: i64) {
+        *self.state().duplicates.entry(node.0).or_default() += change;
     }
 
     /// Marks a node as a spare, which starts as a non-member.
@@ -404,8 +410,10 @@ impl SimulationObserver {
     fn check_participation(&self, fields: &EventFields, shard: &str) {
         let Some(node) = fields.number("node") else { return };
         let now = self.trace.elapsed();
+        // A duplicate has the data directory of a member even after the node has lost its own, and their events look alike.
+        let has_duplicate = self.state().duplicates.get(&node).is_some_and(|count| *count > 0);
         let wrong = self.state().groups.check_participation(node, shard, now);
-        self.report_if_any(wrong);
+        self.report_if_any(wrong.filter(|_| !has_duplicate));
         let is_spare = self.state().spares.contains(&node);
         if is_spare && self.state().groups.joined(node) {
             self.saw("node joined");

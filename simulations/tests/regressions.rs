@@ -181,6 +181,23 @@ fn a_segment_that_is_erased_during_a_transfer_is_installed_with_its_new_hash() {
     assert_plan_passes("erased-during-a-transfer.json");
 }
 
+/// Bug in a check (seed 16570573): a full disk stopped an erasure between its two renames, and the check blamed the next transfer for the
+/// outdated entry.
+///
+/// Fix: it compares with the previous snapshot. The scrubber must still have corrected the entry at the end.
+#[test]
+fn an_entry_that_an_interrupted_erasure_left_outdated_is_corrected_after_a_transfer() {
+    assert_plan_passes("erasure-interrupted-before-a-transfer.json");
+}
+
+/// Bug in a check (seed 16570572): a node was wiped while its duplicate was replaying its log, whose events passed for the wiped node's.
+///
+/// Fix: participation is not judged until the duplicate has been turned away.
+#[test]
+fn a_duplicate_of_a_wiped_node_is_turned_away() {
+    assert_plan_passes("duplicate-of-a-wiped-node.json");
+}
+
 /// Bug (seed 48): an evaluation that was made up for saw the alerts of a later one, and stored a reminder with nothing to send.
 ///
 /// Fix: only the last evaluation reminds.
