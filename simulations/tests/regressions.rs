@@ -184,9 +184,9 @@ fn a_segment_that_is_erased_during_a_transfer_is_installed_with_its_new_hash() {
 /// Bug in a check (seed 16570573): a full disk stopped an erasure between its two renames, and the check blamed the next transfer for the
 /// outdated entry.
 ///
-/// Fix: it compares with the previous snapshot. The scrubber must still have corrected the entry at the end.
+/// Fix: it compares with the previous snapshot.
 #[test]
-fn an_entry_that_an_interrupted_erasure_left_outdated_is_corrected_after_a_transfer() {
+fn a_transfer_is_not_blamed_for_an_entry_that_an_interrupted_erasure_left_outdated() {
     assert_plan_passes("erasure-interrupted-before-a-transfer.json");
 }
 
