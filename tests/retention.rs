@@ -237,9 +237,13 @@ async fn a_clock_that_jumps_past_the_retention_removes_nothing_until_the_operato
 
     restart_ahead(&mut world, SIXTY_DAYS).await;
     world.run(&expire).await;
+    // A compaction may have replaced the files already, so their absence does not show that the records are gone.
+    wait_until("only the expired records are removed", WAIT_TIMEOUT, || async {
+        let remaining = world.get(1, "/api/v1/shards/0/records").await.text();
+        if remaining.contains("later 3") && !remaining.contains("history") { Ok(()) } else { Err(remaining) }
+    })
+    .await;
     wait_for_deletion(&world, 1, &sealed, 0).await;
-    let remaining = world.get(1, "/api/v1/shards/0/records").await.text();
-    assert!(remaining.contains("later 3") && !remaining.contains("history"), "{remaining}");
     let id = request.split_whitespace().nth(2).unwrap();
     world.run(&["delete", "cancel", id, "--node", &node]).await;
 }
