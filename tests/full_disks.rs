@@ -159,6 +159,31 @@ async fn a_node_starts_without_a_free_byte_and_its_tier_frees_the_disk() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs user namespaces, to mount a small disk"]
+async fn a_full_node_that_cannot_seal_serves_its_records_and_refuses_writes_until_it_gets_space() {
+    let mut world = TestCluster::prepare_shards(1, 1, &SETTINGS.replace("1s", "1h"), "");
+    let disks = [SmallDisk::for_data_dir(&world.cluster.node(1).data)];
+    world.start_all().await;
+    push_old_records(&world).await;
+    world.cluster.node(1).kill().unwrap();
+    disks[0].fill();
+    world.cluster.set_settings(SETTINGS).unwrap();
+    world.cluster.node(1).start().unwrap();
+    wait_until("the node names the cause", WAIT_TIMEOUT, async || {
+        world.node_report(1).await?;
+        let refusal = world.post(1, "/api/v1/records", "text/plain", "refused").await;
+        assert_eq!(refusal.status, 503);
+        if refusal.text().contains("nearly full") { Ok(()) } else { Err(refusal.text()) }
+    })
+    .await;
+    assert_eq!(world.leader_lines(1, 0).await.len(), 96);
+    fs::remove_file(disks[0].root.join("other")).unwrap();
+    world.store(1, RECENT, &["again".to_owned()]).await;
+    wait_for_segments(&disks, |bytes| bytes >= 12 << 20).await;
+    assert_eq!(world.leader_lines(1, 0).await.len(), 97);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs user namespaces, to mount a small disk"]
 async fn a_recovery_finds_in_the_tier_what_a_lagging_replica_deleted_to_make_room() {
     let (mut world, disks) = start(3).await;
     world.kill_all();
