@@ -230,6 +230,7 @@ impl SimulationObserver {
         self.state().groups.non_member(node.0, now);
     }
 
+    /// Tracks how many further processes run under a node's id. Their events cannot be told from the node's own.
     pub fn count_duplicate(&self, node: NodeId, change: i64) {
         *self.state().duplicates.entry(node.0).or_default() += change;
     }
