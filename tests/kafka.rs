@@ -15,7 +15,7 @@ use millpond_testbed::kafka::batch;
 use serde_json::Value;
 
 use crate::harness::kafka::{Connection, KafkaListener, batch_of, consume, message, produce, values};
-use crate::harness::{TestCluster, WAIT_TIMEOUT, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, metric, wait_until};
 
 const TOPIC: &str = "orders";
 const SEAL_SOON: &str = "\n[limits]\nhead_age_max = \"1s\"\n";
@@ -164,6 +164,38 @@ async fn while_rules_keep_changing_a_consumer_skips_exactly_what_all_of_them_hid
         })
         .await;
         assert_eq!(values(&mut connection, TOPIC).await, expected, "{age}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn settings_that_only_the_metadata_leader_still_has_do_not_let_a_typo_skip_its_wait() {
+    let settings = |age, rule| {
+        format!("[retention]\nage = '{age}'\nrules = [{{ selector = '{{kafka_topic=\"orders\"}}', age = '{rule}' }}]\n")
+    };
+    let mut world = TestCluster::prepare_shards(3, 1, "", &settings("1d", "1h"));
+    let listeners = [1, 2, 3].map(|id| world.add_kafka_listener(id));
+    world.start_all().await;
+    let sent = [Message { timestamp: message("").timestamp - 2 * 3_600_000, ..message("old") }, message("new")];
+    let mut connection = listeners[0].connect().await;
+    assert_eq!(connection.produce(TOPIC, 0, &batch(None, &sent)).await.unwrap(), Ok(0));
+    world.run(&["store", "expire", "-y", "--node", &world.url(1)]).await;
+    assert_eq!(values(&mut connection, TOPIC).await, ["new"]);
+
+    let replicas: Vec<ReplicaStatus> = world.get_decoded(1, "/api/v1/replicas").await;
+    let leader = replicas.iter().find(|replica| replica.shard == ShardId::METADATA).unwrap().leader.unwrap().0;
+    let follower = leader % 3 + 1;
+    world.cluster.set_cluster_settings(&settings("30d", "30d")).unwrap();
+    world.run(&["config", "reload", "--node", &world.url(follower)]).await;
+    let read = async |id: u64| values(&mut listeners[usize::try_from(id).unwrap() - 1].connect().await, TOPIC).await;
+    wait_until("the leader's limit and rule wait again", WAIT_TIMEOUT, async || {
+        let found = (metric(&world, leader, "millpond_retention_pending").await, read(leader).await);
+        if found.0 == 1 && found.1 == ["old", "new"] { Ok(()) } else { Err(format!("{found:?}")) }
+    })
+    .await;
+    world.cluster.set_cluster_settings(&settings("30d", "30M")).unwrap();
+    world.run(&["config", "reload", "--node", &world.url(follower)]).await;
+    for id in 1..=3 {
+        assert_eq!(read(id).await, ["old", "new"], "node {id}");
     }
 }
 

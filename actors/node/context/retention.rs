@@ -48,12 +48,13 @@ impl NodeContext {
         RetentionSettings { age: age.map(ConfigDuration), bytes: bytes.map(ByteSize), ..settings }
     }
 
-    /// Returns this node's settings with the stricter limits that are in force, because other nodes' settings have them.
+    /// Returns this node's settings with the stricter limits that are in force or wait, because other nodes' settings have them.
     pub fn strictest_retention(&self) -> RetentionSettings {
         let settings = self.config().cluster.retention.clone();
-        let in_force = self.state.time().accepted_retention().map(|accepted| accepted.in_force).unwrap_or_default();
-        let age = settings.limits().age.into_iter().chain(in_force.age).min().map(ConfigDuration);
-        let bytes = settings.limits().bytes.into_iter().chain(in_force.bytes).min().map(ByteSize);
+        let accepted = self.state.time().accepted_retention();
+        let others = accepted.map(|it| it.pending.map_or(it.in_force, |(limits, _)| limits)).unwrap_or_default();
+        let age = settings.limits().age.into_iter().chain(others.age).min().map(ConfigDuration);
+        let bytes = settings.limits().bytes.into_iter().chain(others.bytes).min().map(ByteSize);
         RetentionSettings { age, bytes, ..settings }
     }
 

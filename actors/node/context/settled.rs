@@ -1,9 +1,10 @@
-//! Tells the rules and the backup schedule that have been in place for `retention.free_after` from those that may be a mistake.
+//! Tells the limits, rules and backup schedule that have been in place for `retention.free_after` from those that may be a mistake.
 //!
 //! The metadata leader records when it first saw each setting. A node goes by one only if that is long enough ago and its own settings
-//! still have it, so a mistake that is corrected in time on either loses nothing.
+//! still have it, so a mistake that is corrected in time on either loses nothing. A node that would keep more restarts the wait again
+//! and again, so a limit or rule settles only once every running node has had it for that long.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState, Undec
 use millpond_core::config::Config;
 use millpond_core::id::ClusterVersion;
 use millpond_core::limits;
-use millpond_core::retention::RetentionRule;
+use millpond_core::retention::{AcceptedRetention, RetentionRule};
 use millpond_core::time::nanos;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -20,6 +21,20 @@ use super::NodeContext;
 
 /// Starts the name of the schedule's record. It is written last and even without a schedule, so it shows that all are there.
 const SCHEDULE: &str = "schedule-";
+
+/// The longest time between two restarts of a wait by a node that lacks the setting.
+const RESTART_INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+/// On whose behalf the records of the settings are changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Recorder {
+    /// Records new settings, and forgets those that are gone.
+    Leader,
+    /// Only holds back what this node's settings would keep.
+    Follower,
+    /// Ends the waits.
+    Operator,
+}
 
 /// The record of a rule that frees, of a rule that hides, or of the backup schedule. Its name changes with the setting.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -101,6 +116,12 @@ impl Settings<'_> {
         since == 0 || since.saturating_add(self.delay()) <= now()
     }
 
+    /// Returns the time at which a follower restarts a wait. It advances in steps, so that settings that stay different cause few writes.
+    pub(crate) fn restart_time(&self) -> i64 {
+        let (now, step) = (self.context.now(), (self.delay() / 4).clamp(1_000_000_000, nanos(RESTART_INTERVAL_MAX)));
+        now - now.rem_euclid(step)
+    }
+
     /// A new cluster has no earlier settings to go by, and neither has one whose upgrade is unfinished.
     fn is_settled(&self, name: &str) -> bool {
         let catalogue = self.cluster.catalogue();
@@ -133,11 +154,12 @@ impl Settings<'_> {
     /// Returns what has settled of the recorded rules that `rules` lacks.
     fn replaced(&self, rules: &[RetentionRule], include: impl Fn(&str) -> bool) -> Vec<RetentionRule> {
         let records = self.cluster.catalogue().all::<RuleRecord>().into_iter().flatten().map(|record| record.value);
-        let settled = records.filter_map(|RuleRecord { since, hides, inherited }| {
-            let rule = hides.filter(|rule| rule.tenant.as_deref().is_none_or(&include) && !rules.contains(rule))?;
-            Some(if self.has_waited(since) { vec![rule] } else { inherited })
-        });
-        settled.flatten().collect()
+        let is_replaced = |rule: &RetentionRule| rule.tenant.as_deref().is_none_or(&include) && !rules.contains(rule);
+        records.filter(|it| it.hides.as_ref().is_some_and(is_replaced)).flat_map(|it| self.settled_part(it)).collect()
+    }
+
+    fn settled_part(&self, record: RuleRecord) -> Vec<RetentionRule> {
+        if self.has_waited(record.since) { record.hides.into_iter().collect() } else { record.inherited }
     }
 
     fn inherited(&self, rule: &RetentionRule, replaced: &[RetentionRule]) -> Vec<RetentionRule> {
@@ -148,9 +170,72 @@ impl Settings<'_> {
         inherited
     }
 
-    /// Returns the commands that record the new settings and forget those that are gone. `ends_wait` settles the rules that hide, and
-    /// forgets no other record, because the leader may have other settings.
-    pub(crate) fn changes(&self, ends_wait: bool) -> Result<Vec<ClusterCommand>, UndecodableObject> {
+    /// Returns the command, if any, that moves the cluster's limits towards this node's, and records the cluster's time.
+    pub(crate) fn limits_change(&self, recorder: Recorder) -> Result<Option<ClusterCommand>, UndecodableObject> {
+        if self.cluster.version() < ClusterVersion::RECOVERY {
+            return Ok(None);
+        }
+        let (settings, now) = (&self.config.cluster.retention, self.context.now());
+        let (wanted, delay) = (settings.limits(), settings.removal_delay());
+        let Some(recorded) = self.cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME)? else {
+            // The cluster is new, or these limits were in force before its upgrade.
+            let first = AcceptedRetention::at_once(wanted).advance(wanted, now, delay);
+            let command = ClusterCommand::create_object(AcceptedRetention::NAME, &first);
+            return Ok((recorder != Recorder::Follower).then_some(command));
+        };
+        let last = recorded.value;
+        let next = match recorder {
+            Recorder::Leader => last.advance(wanted, now, delay),
+            Recorder::Operator => last.advance(wanted, now, Duration::ZERO),
+            Recorder::Follower => {
+                // The leader still wants what is taken out of force, so that waits again.
+                let pending = last.pending.or(Some((last.in_force, 0))).filter(|(it, _)| it.loosest(wanted) != *it);
+                let pending = pending.map(|(limits, since)| (limits, since.max(self.restart_time()))).or(last.pending);
+                AcceptedRetention { in_force: last.in_force.loosest(wanted), pending, ..last }
+            }
+        };
+        if let Some(jump) = next.pending_jump().filter(|_| last.pending_jump().is_none()) {
+            let (seconds, wait_seconds) = (jump.skipped / 1_000_000_000, delay.as_secs());
+            tracing::warn!(name: "clock_jumped", seconds, wait_seconds, "the cluster was down, or its clocks jumped; retention waits");
+        }
+        Ok((next != last).then(|| recorded.replace(&next)))
+    }
+
+    /// Returns the commands that bring the records of the rules and the schedule up to date.
+    pub(crate) fn changes(&self, recorder: Recorder) -> Result<Vec<ClusterCommand>, UndecodableObject> {
+        match recorder {
+            Recorder::Leader => self.records(false),
+            Recorder::Follower | Recorder::Operator if self.cluster.version() < ClusterVersion::RECOVERY => {
+                Ok(Vec::new())
+            }
+            Recorder::Follower => self.restarts(),
+            Recorder::Operator => self.records(true),
+        }
+    }
+
+    /// Restarts the wait of each recorded rule that this node lacks. It then inherits only what this node hides too.
+    fn restarts(&self) -> Result<Vec<ClusterCommand>, UndecodableObject> {
+        let rules = self.rules(|_| true);
+        let own: BTreeSet<_> =
+            rules.iter().map(hiding_name).chain(self.rules_that_free().map(|rule| freeing_name(&rule))).collect();
+        let mut room = limits::CATALOGUE_BYTES_PER_KIND_MAX / 4;
+        // Only the leader takes backups, so the schedules of the others do not matter.
+        let records = self.cluster.catalogue().all::<RuleRecord>()?.into_iter();
+        let restarted =
+            records.filter(|old| !own.contains(&old.name) && !old.name.starts_with(SCHEDULE)).filter_map(|old| {
+                let settled = self.settled_part(old.value.clone());
+                let inherited = settled.iter().flat_map(|rule| rule.overlap(rules.iter()));
+                let inherited = inherited.take(limits::RETENTION_INHERITED_MAX).collect();
+                let new =
+                    RuleRecord { since: old.value.since.max(self.restart_time()), inherited, ..old.value.clone() };
+                Some(new.within(&mut room)).filter(|new| *new != old.value).map(|new| old.replace(&new))
+            });
+        Ok(restarted.collect())
+    }
+
+    /// Records the new settings and forgets those that are gone. `ends_wait` settles the rules that hide, and forgets no other record,
+    /// because the leader may have other settings.
+    fn records(&self, ends_wait: bool) -> Result<Vec<ClusterCommand>, UndecodableObject> {
         let now = self.context.now();
         let new = RuleRecord { since: now, ..RuleRecord::default() };
         let mut wanted: BTreeMap<_, _> =

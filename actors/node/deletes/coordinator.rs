@@ -1,4 +1,5 @@
-//! `storage/deletes`: on the leader of the metadata group, advances the delete requests and records the retention rules.
+//! `storage/deletes`: on the leader of the metadata group, advances the delete requests. On every node, records the retention
+//! settings.
 //!
 //! Every change names the version that it replaces, so a deposed leader or a concurrent cancellation cannot be overwritten.
 
@@ -13,6 +14,7 @@ use tokio::time::Instant;
 use super::rules;
 use crate::backup::deletes::DeleteSaver;
 use crate::backup::rollback;
+use crate::context::settled::Recorder;
 use crate::maintenance::control::fence_all;
 use crate::maintenance::job::{Job, Worker};
 use crate::maintenance::progress::Progress;
@@ -22,8 +24,8 @@ use crate::metadata::catalogue::{CatalogueError, change_catalogue, record_settin
 pub(crate) struct Coordinator {
     /// The reports of the previous round.
     earlier: StorageReports,
-    /// What the recorded rules were derived from.
-    rules_checked: rules::RuleInputs,
+    /// What the recorded rules were derived from, and for a follower, the time at which it restarted their waits.
+    rules_checked: (rules::RuleInputs, Option<i64>),
     saver: DeleteSaver,
     started: Option<Instant>,
     /// When this node first saw each hidden request, by its version.
@@ -39,9 +41,12 @@ impl Job for Coordinator {
         let is_active = worker.leads(ShardId::METADATA) && cluster.version() >= ClusterVersion::TIERING;
         let error = if is_active {
             let advanced = self.advance_all(worker, &cluster).await;
-            let recorded = self.record_rules(worker, &cluster).await.map_err(|error| error.to_string());
+            let recorded =
+                self.record_rules(worker, &cluster, Recorder::Leader).await.map_err(|error| error.to_string());
             advanced.and(recorded).and(self.saver.save_if_due(worker.context()).await).err()
         } else {
+            // A follower that cannot reach the leader has nothing to report: the next round tries again.
+            drop(self.record_rules(worker, &cluster, Recorder::Follower).await);
             None
         };
         let earlier = std::mem::replace(&mut worker.storage.progress.lock().coordinator_error, error.clone());
@@ -53,12 +58,18 @@ impl Job for Coordinator {
 }
 
 impl Coordinator {
-    async fn record_rules(&mut self, worker: &Worker, cluster: &ClusterState) -> Result<(), CatalogueError> {
-        let config = worker.context().config();
-        worker.storage.accept_retention(cluster, config.cluster.retention.removal_delay()).await?;
-        let inputs = rules::RuleInputs::of(&config, cluster);
+    async fn record_rules(
+        &mut self,
+        worker: &Worker,
+        cluster: &ClusterState,
+        recorder: Recorder,
+    ) -> Result<(), CatalogueError> {
+        let context = worker.context();
+        record_settings(context, |settings| settings.limits_change(recorder)).await?;
+        let restart = (recorder == Recorder::Follower).then(|| context.settings().restart_time());
+        let inputs = (rules::RuleInputs::of(&context.config(), cluster), restart);
         if self.rules_checked != inputs {
-            record_settings(worker.context(), false).await?;
+            record_settings(context, |settings| settings.changes(recorder)).await?;
             self.rules_checked = inputs;
         }
         Ok(())

@@ -1,20 +1,18 @@
-//! Compiles the retention rules that erase records instead of only hiding them, and records the retention limits in force.
+//! Compiles the retention rules that erase records instead of only hiding them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use millpond_core::cluster::{ClusterCommand, ClusterState};
+use millpond_core::cluster::ClusterState;
 use millpond_core::config::{Config, RetentionSettings};
-use millpond_core::id::{ClusterVersion, Offset, RaftIndex};
+use millpond_core::id::{Offset, RaftIndex};
 use millpond_core::limits;
 use millpond_core::query::ShardView;
 use millpond_core::query::deletion::Deletion;
-use millpond_core::retention::{AcceptedRetention, RetentionRule};
+use millpond_core::retention::RetentionRule;
 use millpond_core::storage::segment_list::ListEntry;
 use millpond_core::time::nanos;
 
 use crate::maintenance::StorageHandle;
-use crate::metadata::catalogue::{CatalogueError, change_catalogue};
 
 /// Identifies everything that the rules are derived from, so that they are compiled again only if it changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,29 +35,6 @@ impl StorageHandle {
         let settings = self.context.settings();
         let rules = settings.freeing().map(|(rule, from)| (rule, Some(from))).chain(by_age);
         rules.filter_map(|(rule, from)| FreeingRule::new(rule, from)).collect()
-    }
-
-    /// Moves the cluster's retention limits towards this node's settings, and records its time. Stricter limits and jumps of the time
-    /// come into force after `delay`.
-    pub async fn accept_retention(&self, cluster: &ClusterState, delay: Duration) -> Result<(), CatalogueError> {
-        if cluster.version() < ClusterVersion::RECOVERY {
-            return Ok(());
-        }
-        let wanted = self.context.config().cluster.retention.limits();
-        let recorded = cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME)?;
-        // Without a record, the cluster is new, or these limits were in force before its upgrade.
-        let last = recorded.as_ref().map_or(AcceptedRetention::at_once(wanted), |recorded| recorded.value);
-        let next = last.advance(wanted, self.now(), delay);
-        let command = match recorded {
-            None => ClusterCommand::create_object(AcceptedRetention::NAME, &next),
-            Some(_) if next == last => return Ok(()),
-            Some(recorded) => recorded.replace(&next),
-        };
-        if let Some(jump) = next.pending_jump().filter(|_| last.pending_jump().is_none()) {
-            let (seconds, wait_seconds) = (jump.skipped / 1_000_000_000, delay.as_secs());
-            tracing::warn!(name: "clock_jumped", seconds, wait_seconds, "the cluster was down, or its clocks jumped; retention waits");
-        }
-        change_catalogue(&self.context, command).await
     }
 }
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use millpond_core::class::ErrorClass;
 use millpond_core::cluster::{ClusterCommand, ClusterState, UndecodableObject};
-use millpond_core::id::ClusterVersion;
 
 use super::propose::{ProposeError, propose_command};
 use crate::context::messages::append::MetadataOutcome;
+use crate::context::settled::{Recorder, Settings};
 use crate::context::{MetadataUnreachable, NodeContext};
 
 /// How often an update is tried while others change the same object.
@@ -60,24 +60,28 @@ pub async fn update_catalogue<E: From<CatalogueError>, F: Future<Output = Result
 
 /// Puts this node's retention rules and the tenant limits in force for Kafka's consumers without a wait.
 pub(crate) async fn settle_rules(context: &NodeContext) -> Result<(), CatalogueError> {
-    let mut outcome = Ok(());
-    // The metadata leader may be recording the same ones.
-    for _ in 0..ATTEMPTS {
-        if context.current_cluster().await?.version() < ClusterVersion::RECOVERY {
-            break;
-        }
-        outcome = record_settings(context, true).await;
-        if !matches!(outcome, Err(CatalogueError::Conflict(_))) {
-            break;
-        }
-    }
     context.current_cluster().await?;
-    outcome
+    record_settings(context, |settings| settings.changes(Recorder::Operator)).await?;
+    context.current_cluster().await?;
+    Ok(())
 }
 
-pub(crate) async fn record_settings(context: &NodeContext, ends_wait: bool) -> Result<(), CatalogueError> {
-    for command in context.settings().changes(ends_wait)? {
-        change_catalogue(context, command).await?;
+/// Commits the commands that `decide` derives from this node's settings. After a conflict it decides again, because every node changes
+/// the same records just after a reload.
+pub(crate) async fn record_settings<C: IntoIterator<Item = ClusterCommand, IntoIter: Send>>(
+    context: &NodeContext,
+    decide: impl Fn(&Settings<'_>) -> Result<C, UndecodableObject>,
+) -> Result<(), CatalogueError> {
+    let mut attempts = 1..ATTEMPTS;
+    let mut commands = decide(&context.settings())?.into_iter();
+    while let Some(command) = commands.next() {
+        match change_catalogue(context, command).await {
+            Err(CatalogueError::Conflict(_)) if attempts.next().is_some() => {
+                context.current_cluster().await?;
+                commands = decide(&context.settings())?.into_iter();
+            }
+            outcome => outcome?,
+        }
     }
     Ok(())
 }

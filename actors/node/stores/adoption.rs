@@ -45,7 +45,8 @@ async fn records_beyond(store: &dyn ObjectStore, directory: ClusterId, ends: &[u
 }
 
 impl StorageHandle {
-    /// Returns a summary of each delete request whose cancellation a rollback may have lost. Those get a new grace period.
+    /// Makes this cluster the store's owner. After a rollback, which may have lost a cancellation, the open delete requests get a new grace
+    /// period. Returns a summary of each request that ever got one.
     pub async fn adopt_store(&self, url: &BackupStoreUrl, request: &AdoptRequest) -> Outcome<Vec<String>> {
         let cluster = self.current_cluster().await?;
         let hidden = hidden_deletes(&cluster)?;

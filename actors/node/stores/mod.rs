@@ -6,8 +6,6 @@ pub mod ownership;
 mod relocation;
 pub mod routes;
 
-use std::time::Duration;
-
 use futures_util::TryFutureExt as _;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_core::cluster::{ClusterCommand, ClusterState, UndecodableObject, Versioned};
@@ -19,9 +17,10 @@ use millpond_core::storage::tier::{audit, shard_prefix};
 
 use crate::backup::peer;
 use crate::backup::store::BackupStoreError;
+use crate::context::settled::Recorder;
 use crate::deletes::requests::DeleteError;
 use crate::maintenance::StorageHandle;
-use crate::metadata::catalogue::{CatalogueError, change_catalogue, settle_rules};
+use crate::metadata::catalogue::{CatalogueError, change_catalogue, record_settings, settle_rules};
 use crate::runtime::env::store::{ObjectStore, StoreError};
 use crate::stores::ownership::{Ownership, OwnershipError};
 use crate::tier::TierDirectory;
@@ -63,7 +62,7 @@ impl StorageHandle {
         if self.context.state.time().without_jumps(now) < now {
             self.renew_grace(&hidden_deletes(&cluster)?).await?;
         }
-        self.accept_retention(&cluster, Duration::ZERO).await?;
+        record_settings(&self.context, |settings| settings.limits_change(Recorder::Operator)).await?;
         Ok(settle_rules(&self.context).await?)
     }
 

@@ -122,9 +122,6 @@ async fn tier(storage: StorageHandle, request: Request) -> Result<Response, Requ
 }
 
 async fn expire(storage: StorageHandle, _: Request) -> Result<Response, RequestError> {
-    // Just after a reload, the metadata leader changes the same records once.
-    if storage.end_waits().await.is_err() {
-        storage.end_waits().await?;
-    }
+    storage.end_waits().await?;
     Ok(done("put the retention limits in force without waiting".to_owned()))
 }
