@@ -32,16 +32,18 @@ struct TextTableRow {
 }
 
 impl Table {
-    pub(crate) fn new(header: impl IntoIterator<Item = (String, ColumnAlignment)>) -> Self {
-        Self { header: header.into_iter().map(|(title, side)| (escaped(&title), side)).collect(), rows: Vec::new() }
+    pub(crate) fn new(header: impl IntoIterator<Item = (impl AsRef<str>, ColumnAlignment)>) -> Self {
+        let header = header.into_iter().map(|(title, side)| (escaped(title.as_ref()), side)).collect();
+        Self { header, rows: Vec::new() }
     }
 
-    /// Returns a table whose columns are aligned left. The first row is the header.
-    pub(crate) fn from_rows(rows: impl IntoIterator<Item = Vec<String>>) -> Self {
-        let mut rows = rows.into_iter();
-        let mut table = Self::new(rows.next().into_iter().flatten().map(|title| (title, ColumnAlignment::Left)));
-        rows.for_each(|row| table.push(row));
-        table
+    pub(crate) fn left_aligned<'a>(titles: impl IntoIterator<Item = &'a str>) -> Self {
+        Self::new(titles.into_iter().map(|title| (title, ColumnAlignment::Left)))
+    }
+
+    pub(crate) fn with_rows(mut self, rows: impl IntoIterator<Item = Vec<String>>) -> Self {
+        rows.into_iter().for_each(|row| self.push(row));
+        self
     }
 
     pub(crate) fn push(&mut self, cells: impl IntoIterator<Item = String>) {
@@ -135,9 +137,9 @@ mod tests {
     #[test]
     fn columns_are_aligned_and_control_characters_are_escaped() {
         let mut table = Table::new([
-            ("time".into(), ColumnAlignment::Left),
-            ("n".into(), ColumnAlignment::Right),
-            ("line".into(), ColumnAlignment::Left),
+            ("time", ColumnAlignment::Left),
+            ("n", ColumnAlignment::Right),
+            ("line", ColumnAlignment::Left),
         ]);
         table.push(["1".into(), "20".into(), "a\nb\x1b[2J".into()]);
         table.push_level(["10:00".into(), "3".into(), "c".into()], "error");
@@ -149,7 +151,7 @@ mod tests {
 
     #[test]
     fn wide_characters_do_not_break_the_alignment() {
-        let mut table = Table::new([("name".into(), ColumnAlignment::Left), ("n".into(), ColumnAlignment::Right)]);
+        let mut table = Table::new([("name", ColumnAlignment::Left), ("n", ColumnAlignment::Right)]);
         table.push(["日本語".into(), "1".into()]);
         table.push_below("above", ["e\u{301}".into(), "22".into()]);
         let mut out = Vec::new();
@@ -160,17 +162,19 @@ mod tests {
     #[test]
     fn table_columns_are_aligned() {
         let row = |cells: [&str; 3]| cells.map(str::to_owned).to_vec();
-        let lines =
-            Table::from_rows([row(["NODE", "STATE", "WHY"]), row(["12345", "up", ""]), row(["é", "down", "it is"])])
-                .lines();
+        let lines = Table::left_aligned(["NODE", "STATE", "WHY"])
+            .with_rows([row(["12345", "up", ""]), row(["é", "down", "it is"])])
+            .lines();
         assert_eq!(lines, ["NODE   STATE  WHY", "12345  up", "é      down   it is"]);
     }
 
     #[test]
     fn optional_columns_are_dropped_on_a_narrow_terminal() {
-        let rows =
-            || ["ID NAME LONG", "1 日本 xxxxxxxx"].map(|row| row.split(' ').map(str::to_owned).collect()).to_vec();
-        let shown = |width| Table::from_rows(rows()).fit(&["LONG", "NAME"], width).lines();
+        let table = || {
+            Table::left_aligned(["ID", "NAME", "LONG"])
+                .with_rows([["1", "日本", "xxxxxxxx"].map(str::to_owned).to_vec()])
+        };
+        let shown = |width| table().fit(&["LONG", "NAME"], width).lines();
         assert_eq!(shown(None), ["ID  NAME  LONG", "1   日本  xxxxxxxx"]);
         assert_eq!(shown(Some(18)), shown(None));
         assert_eq!(shown(Some(17)), ["ID  NAME", "1   日本"]);
@@ -180,7 +184,7 @@ mod tests {
     #[test]
     fn an_empty_table_prints_nothing() {
         let mut out = Vec::new();
-        Table::new([("name".into(), ColumnAlignment::Left)]).write(&mut out, TextStyle::plain()).unwrap();
+        Table::new([("name", ColumnAlignment::Left)]).write(&mut out, TextStyle::plain()).unwrap();
         assert!(out.is_empty());
     }
 }

@@ -13,7 +13,7 @@ use crate::cluster::{Request, catalogue};
 use crate::commands::{TenantScopedNodesArgs, TextStyle};
 use crate::output::confirmation::StoredChange;
 use crate::output::escape::{escaped, print_json};
-use crate::output::table::{ColumnAlignment, Table};
+use crate::output::table::Table;
 
 /// Manage feeds: read-only Kafka topics with the records that match a log query
 #[derive(ClapArgs, Debug)]
@@ -149,8 +149,7 @@ async fn list(args: &ListArgs) -> Result<()> {
     if list.feeds.is_empty() {
         return Ok(say!("no feeds")?);
     }
-    let titles = ["TENANT", "FEED", "CHANGED", "AUTHOR", "QUERY"];
-    let mut table = Table::new(titles.map(|title| (title.to_owned(), ColumnAlignment::Left)));
+    let mut table = Table::left_aligned(["TENANT", "FEED", "CHANGED", "AUTHOR", "QUERY"]);
     for FeedReport { tenant, name, query, author, changed_at } in list.feeds {
         table.push([tenant, name, changed_at, author, query]);
     }

@@ -13,7 +13,7 @@ use millpond_api::kafka::{
 use crate::cluster::{Request, catalogue};
 use crate::commands::{TenantScopedNodesArgs, TextStyle, pluralize, url_query};
 use crate::output::escape::{escaped, print_json};
-use crate::output::table::ColumnAlignment::{self, Left, Right};
+use crate::output::table::ColumnAlignment::{Left, Right};
 use crate::output::table::Table;
 
 /// Show Kafka's consumer groups and their lag
@@ -137,10 +137,6 @@ async fn report(
     Ok(print(&list.groups)?)
 }
 
-fn table<const COLUMNS: usize>(columns: [(&str, ColumnAlignment); COLUMNS]) -> Table {
-    Table::new(columns.map(|(title, side)| (title.to_owned(), side)))
-}
-
 fn print_table(table: &Table) -> io::Result<()> {
     table.write(&mut io::stdout().lock(), TextStyle::stdout())
 }
@@ -179,8 +175,14 @@ fn print_list(groups: &[GroupReport]) -> io::Result<()> {
     if groups.is_empty() {
         return say!("no consumer groups");
     }
-    let mut table =
-        table([("TENANT", Left), ("GROUP", Left), ("STATE", Left), ("MEMBERS", Right), ("TOPIC", Left), ("LAG", Left)]);
+    let mut table = Table::new([
+        ("TENANT", Left),
+        ("GROUP", Left),
+        ("STATE", Left),
+        ("MEMBERS", Right),
+        ("TOPIC", Left),
+        ("LAG", Left),
+    ]);
     for GroupReport { tenant, name, selector, state, member_count, topics, .. } in groups {
         let name = if selector.is_empty() { name.clone() } else { format!("{name} {selector}") };
         let group = [tenant.clone(), name, state_text(*state).to_owned(), or_dash(*member_count)];
@@ -210,7 +212,7 @@ fn print_members(GroupReport { members, topics, .. }: &GroupReport) -> io::Resul
     }
     let assigned: BTreeSet<_> =
         topics.iter().flat_map(|topic| &topic.partitions).flat_map(|partition| &partition.member).collect();
-    let mut table = table([("MEMBER", Left), ("CLIENT", Left), ("ASSIGNED", Left)]);
+    let mut table = Table::new([("MEMBER", Left), ("CLIENT", Left), ("ASSIGNED", Left)]);
     for member in members {
         let is_assigned = if assigned.contains(&member.id) { "yes" } else { "no" };
         table.push([member.id.clone(), member.client.clone(), is_assigned.to_owned()]);
@@ -223,7 +225,7 @@ fn print_partitions(topic: &TopicReport) -> io::Result<()> {
     let kind = if topic.is_feed { "feed" } else { "topic" };
     say!("\n{}", escaped(&format!("{kind} {}, lag: {}", topic.name, topic_lag_text(topic))))?;
     let mut table =
-        table([("PARTITION", Right), ("COMMITTED", Right), ("END", Right), ("MEMBER", Left), ("LAG", Left)]);
+        Table::new([("PARTITION", Right), ("COMMITTED", Right), ("END", Right), ("MEMBER", Left), ("LAG", Left)]);
     for row in &topic.partitions {
         let member = or_dash(row.member.as_ref());
         table.push([row.partition.to_string(), or_dash(row.committed), or_dash(row.end), member, lag_text(&row.lag)]);

@@ -194,8 +194,7 @@ fn lines(cluster: &ClusterReport, width: Option<usize>) -> Vec<(String, Option<&
             member.url.clone().unwrap_or_default(),
         ]
     };
-    let mut rows = vec![header.map(str::to_owned).to_vec()];
-    rows.extend(cluster.nodes.iter().map(row));
+    let table = Table::left_aligned(header).with_rows(cluster.nodes.iter().map(row));
     let level = |member: &MemberReport| match (member.state, member.link.as_str()) {
         (MemberState::Removed, _) => Some("debug"),
         (_, "suspected" | "refused" | "connecting" | "none") => Some("error"),
@@ -203,8 +202,7 @@ fn lines(cluster: &ClusterReport, width: Option<usize>) -> Vec<(String, Option<&
         (_, _) => Some("warn"),
     };
     let levels = [Some("debug")].into_iter().chain(cluster.nodes.iter().map(level));
-    let mut lines: Vec<_> =
-        Table::from_rows(rows).fit(&OPTIONAL_COLUMNS, width).lines().into_iter().zip(levels).collect();
+    let mut lines: Vec<_> = table.fit(&OPTIONAL_COLUMNS, width).lines().into_iter().zip(levels).collect();
     for member in &cluster.nodes {
         let reason = member.reason.iter().map(|reason| (format!("node {}: {reason}", member.node), Some("error")));
         lines.extend(reason);

@@ -70,11 +70,10 @@ fn lines(proposed: &[ProposedMoveReport]) -> Vec<String> {
         return vec!["no moves needed".to_owned()];
     }
     let node = |node: Option<NodeId>| node.map_or_else(|| "-".to_owned(), |node| node.to_string());
-    let header = ["SHARD", "FROM", "TO", "WHY"].map(str::to_owned).to_vec();
     let row = |proposed_move: &ProposedMoveReport| {
         vec![proposed_move.shard.clone(), node(proposed_move.from), node(proposed_move.to), proposed_move.why.clone()]
     };
-    Table::from_rows([header].into_iter().chain(proposed.iter().map(row))).lines()
+    Table::left_aligned(["SHARD", "FROM", "TO", "WHY"]).with_rows(proposed.iter().map(row)).lines()
 }
 
 #[cfg(test)]

@@ -191,7 +191,7 @@ async fn list(args: &ShardListArgs) -> Result<ExitCode> {
 
 /// Returns the output lines, each with the log level that selects its colour.
 fn lines(shards: &[ShardView], cluster: &ClusterReport) -> Vec<(String, Option<&'static str>)> {
-    let mut rows = vec![["SHARD", "LEADER", "NODES", "MOVE"].map(str::to_owned).to_vec()];
+    let mut table = Table::left_aligned(["SHARD", "LEADER", "NODES", "MOVE"]);
     let mut levels = vec![Some("debug")];
     for shard in shards {
         let nodes: Vec<String> = shard.replicas.iter().map(|replica| replica.node.to_string()).collect();
@@ -199,7 +199,7 @@ fn lines(shards: &[ShardView], cluster: &ClusterReport) -> Vec<(String, Option<&
         let node_label = |node: Option<NodeId>| node.map_or_else(|| "-".to_owned(), |node| node.to_string());
         let moves =
             moves.map(|it| format!("{} to {} ({}): {}", node_label(it.from), node_label(it.to), it.why, it.stage));
-        rows.push(vec![
+        table.push([
             shard.shard.to_string(),
             shard.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),
             nodes.join(" "),
@@ -214,7 +214,7 @@ fn lines(shards: &[ShardView], cluster: &ClusterReport) -> Vec<(String, Option<&
             None
         });
     }
-    Table::from_rows(rows).lines().into_iter().zip(levels).collect()
+    table.lines().into_iter().zip(levels).collect()
 }
 
 async fn add(args: &AddArgs) -> Result<ExitCode> {

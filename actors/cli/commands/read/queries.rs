@@ -76,9 +76,8 @@ async fn list(args: &ListArgs) -> Result<ExitCode> {
     if args.json {
         say!("{}", serde_json::to_string_pretty(&report)?)?;
     } else if !report.queries.is_empty() {
-        let header = ["ID", "KIND", "STATE", "TIME", "SCANNED", "TENANT", "PRINCIPAL", "QUERY"].map(str::to_owned);
-        let rows: Vec<_> = [header.to_vec()].into_iter().chain(report.queries.iter().map(row)).collect();
-        Table::from_rows(rows).print()?;
+        let header = ["ID", "KIND", "STATE", "TIME", "SCANNED", "TENANT", "PRINCIPAL", "QUERY"];
+        Table::left_aligned(header).with_rows(report.queries.iter().map(row)).print()?;
     } else if report.missing.is_empty() {
         say!("no queries are running")?;
     }

@@ -80,8 +80,7 @@ pub(super) fn print_table(titles: &[&str], rows: impl IntoIterator<Item = Vec<St
             ColumnAlignment::Left
         }
     };
-    let mut table = Table::new(titles.iter().map(|title| ((*title).to_owned(), alignment(*title))));
-    rows.into_iter().for_each(|row| table.push(row));
+    let table = Table::new(titles.iter().map(|title| (*title, alignment(*title)))).with_rows(rows);
     table.write(&mut io::stdout().lock(), TextStyle::stdout())
 }
 

@@ -144,13 +144,12 @@ async fn list(args: &TenantListArgs) -> Result<()> {
     if args.json {
         return Ok(say!("{}", serde_json::to_string_pretty(&tenants)?)?);
     }
-    let header = ["TENANT", "RATE", "BURST", "STREAMS", "QUERIES", "TAILS", "RETENTION"];
-    let mut rows = vec![header.map(str::to_owned).to_vec()];
+    let mut table = Table::left_aligned(["TENANT", "RATE", "BURST", "STREAMS", "QUERIES", "TAILS", "RETENTION"]);
     let shown = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
     let number = |value: Option<u64>| shown(value.map(|value| value.to_string()));
     for (tenant, limits) in tenants {
         let rate = limits.rate();
-        rows.push(vec![
+        table.push([
             tenant,
             shown(rate.map(|rate| format!("{}/s", human_bytes(rate.bytes)))),
             shown(rate.map(|rate| human_bytes(rate.burst))),
@@ -164,8 +163,7 @@ async fn list(args: &TenantListArgs) -> Result<()> {
             ),
         ]);
     }
-    Table::from_rows(rows).print()?;
-    Ok(())
+    Ok(table.print()?)
 }
 
 #[cfg(test)]

@@ -181,17 +181,16 @@ async fn list(args: &TokenListArgs) -> Result<()> {
     if args.json {
         return Ok(say!("{}", serde_json::to_string_pretty(&tokens)?)?);
     }
-    let mut rows = vec![["NAME", "ROLES", "TENANTS", "SEES", "CREATED", "EXPIRES"].map(str::to_owned).to_vec()];
+    let mut table = Table::left_aligned(["NAME", "ROLES", "TENANTS", "SEES", "CREATED", "EXPIRES"]);
     let all = |text: String| if text.is_empty() { "all".to_owned() } else { text };
     for TokenReport { name, roles, tenants, select, created, expires, .. } in tokens {
         let roles: Vec<&str> = roles.iter().map(|role| role.as_str()).collect();
         let tenants: Vec<String> = tenants.into_iter().collect();
         let expires = expires.unwrap_or_else(|| "never".to_owned());
         let (tenants, sees) = (all(tenants.join(",")), all(select.unwrap_or_default()));
-        rows.push(vec![name, roles.join(","), tenants, sees, created.unwrap_or_default(), expires]);
+        table.push([name, roles.join(","), tenants, sees, created.unwrap_or_default(), expires]);
     }
-    Table::from_rows(rows).print()?;
-    Ok(())
+    Ok(table.print()?)
 }
 
 async fn revoke(args: &RevokeTokenArgs) -> Result<()> {

@@ -268,7 +268,7 @@ async fn list(store: &BackupStore, url: &BackupStoreUrl, json: bool) -> Result<E
     if ids.is_empty() {
         eprintln!("no backups found in {url}");
     }
-    let (mut wrong, mut rows) = (false, vec![HEADER.map(str::to_owned).to_vec()]);
+    let (mut wrong, mut rows) = (false, Vec::new());
     let mut deletes = BTreeMap::new();
     for id in ids {
         match store.manifest(&id).await {
@@ -296,8 +296,8 @@ async fn list(store: &BackupStore, url: &BackupStoreUrl, json: bool) -> Result<E
             }
         }
     }
-    if rows.len() > 1 {
-        Table::from_rows(rows).fit(&OPTIONAL_COLUMNS, OutputTerminal::stdout().width()).print()?;
+    if !rows.is_empty() {
+        Table::left_aligned(HEADER).with_rows(rows).fit(&OPTIONAL_COLUMNS, OutputTerminal::stdout().width()).print()?;
     }
     Ok(if wrong { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

@@ -20,8 +20,8 @@ Running this command again only repeats the comparison. To repair a day, delete 
 
 /// Prints the result of an import, with a table of the days that are not complete. Returns true if all are.
 pub(super) async fn report(state: &ImportState, source: &Source, target: &Target) -> Result<bool> {
-    let numbers = NUMBER_COLUMNS.map(|title| (title.to_owned(), ColumnAlignment::Right));
-    let mut table = Table::new([("DAY (UTC)".to_owned(), ColumnAlignment::Left)].into_iter().chain(numbers));
+    let numbers = NUMBER_COLUMNS.map(|title| (title, ColumnAlignment::Right));
+    let mut table = Table::new([("DAY (UTC)", ColumnAlignment::Left)].into_iter().chain(numbers));
     let (days, mut incomplete, mut total) = (state.range.days().count() as u64, 0, 0);
     let mut bar = ProgressReporter::in_percent("compare");
     for (number, day) in (1..).zip(state.range.days()) {

@@ -14,7 +14,7 @@ use crate::cluster::{Request, catalogue};
 use crate::commands::{NodesArgs, TenantScopedNodesArgs, TextStyle};
 use crate::output::confirmation::StoredChange;
 use crate::output::escape::{escaped, print_json};
-use crate::output::table::{ColumnAlignment, Table};
+use crate::output::table::Table;
 
 /// Store a file as the tenant's pipeline, replacing the previous one
 #[derive(Args, Debug)]
@@ -133,8 +133,7 @@ pub(super) async fn list(args: &ListArgs) -> Result<()> {
     if list.pipelines.is_empty() {
         return Ok(say!("no pipelines")?);
     }
-    let titles = ["TENANT", "CHANGED", "AUTHOR", "STAGES"];
-    let mut table = Table::new(titles.map(|title| (title.to_owned(), ColumnAlignment::Left)));
+    let mut table = Table::left_aligned(["TENANT", "CHANGED", "AUTHOR", "STAGES"]);
     for PipelineReport { tenant, source, author, changed_at } in list.pipelines {
         // A newer node may have kinds of stage that this build lacks.
         let stages = Pipeline::parse(&source).map_or_else(|_| "unknown to this build".to_owned(), |it| describe(&it));

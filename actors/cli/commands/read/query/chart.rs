@@ -268,9 +268,9 @@ fn last(series: &Series) -> String {
 
 /// Builds the table of sparklines and statistics, with names beside or above the lines.
 fn sparkline_table(names: &[String], lines: &[String], title: &str, stats: &[[String; 3]], beside: bool) -> Table {
-    let numbers = ["min", "max", "last"].map(|name| (name.to_owned(), ColumnAlignment::Right));
-    let line = [(title.to_owned(), ColumnAlignment::Left)];
-    let name = beside.then(|| ("series".to_owned(), ColumnAlignment::Left));
+    let numbers = ["min", "max", "last"].map(|name| (name, ColumnAlignment::Right));
+    let line = [(title, ColumnAlignment::Left)];
+    let name = beside.then_some(("series", ColumnAlignment::Left));
     let mut table = Table::new(name.into_iter().chain(line).chain(numbers));
     for ((name, line), stats) in names.iter().zip(lines).zip(stats) {
         let cells = [line.clone()].into_iter().chain(stats.clone());

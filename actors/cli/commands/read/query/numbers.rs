@@ -54,8 +54,8 @@ fn wide(series: &[Series], names: &[String]) -> Table {
             rows.entry(key(*seconds)).or_insert_with(|| vec![None; names.len()])[at] = Some(value);
         }
     }
-    let columns = names.iter().map(|name| (name.clone(), ColumnAlignment::Right));
-    let mut table = Table::new([("time".to_owned(), ColumnAlignment::Left)].into_iter().chain(columns));
+    let columns = names.iter().map(|name| (name.as_str(), ColumnAlignment::Right));
+    let mut table = Table::new([("time", ColumnAlignment::Left)].into_iter().chain(columns));
     for (milliseconds, values) in rows {
         let cells = values.into_iter().map(|value| value.unwrap_or(MISSING_SAMPLE).to_owned());
         table.push([time(milliseconds as f64 / 1e3)].into_iter().chain(cells));
@@ -65,9 +65,9 @@ fn wide(series: &[Series], names: &[String]) -> Table {
 
 fn long(series: &[Series], names: &[String]) -> Table {
     let mut table = Table::new([
-        ("time".to_owned(), ColumnAlignment::Left),
-        ("series".to_owned(), ColumnAlignment::Left),
-        ("value".to_owned(), ColumnAlignment::Right),
+        ("time", ColumnAlignment::Left),
+        ("series", ColumnAlignment::Left),
+        ("value", ColumnAlignment::Right),
     ]);
     for (name, (seconds, value)) in samples(series, names) {
         table.push([time(*seconds), name.to_owned(), value.clone()]);

@@ -10,7 +10,7 @@ use regex::{Regex, RegexBuilder};
 
 use super::record::Record;
 use crate::commands::{TextStyle, pluralize, selector};
-use crate::output::table::{ColumnAlignment, Table};
+use crate::output::table::Table;
 
 /// The value of `--fields` that selects every field.
 const ALL_FIELDS: &str = "all";
@@ -108,7 +108,7 @@ impl RecordFormatter {
     pub(super) fn write_table(&self, out: &mut impl Write, records: &[Record]) -> io::Result<()> {
         let has_fields = !self.fields.is_empty();
         let titles = ["time", "stream"].into_iter().chain(has_fields.then_some("fields")).chain(["line"]);
-        let mut table = Table::new(titles.map(|title| (title.to_owned(), ColumnAlignment::Left)));
+        let mut table = Table::left_aligned(titles);
         for record in records {
             let cells = [timestamp::format(record.id.timestamp), self.labels(record)].into_iter();
             let cells = cells.chain(has_fields.then(|| self.field_text(record))).chain([record.line.clone()]);

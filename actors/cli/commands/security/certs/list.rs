@@ -12,6 +12,7 @@ use super::authorities::{CaBundle, has_signed};
 use super::dir::CertDir;
 use super::issue::serial;
 use crate::commands::now;
+use crate::output::table::Table;
 
 const SECOND: i64 = 1_000_000_000;
 
@@ -32,14 +33,13 @@ fn rejection_reason(authorities: &CaBundle, certificate: &[u8]) -> Option<&'stat
     (!authorities.certificates().any(|authority| has_signed(authority, certificate))).then_some("other authority")
 }
 
-/// Returns the table rows, including the header.
-pub(super) fn rows(dir: &CertDir) -> Result<Vec<Vec<String>>> {
+pub(super) fn table(dir: &CertDir) -> Result<Table> {
     let (authorities, file) = (dir.authorities()?, dir.authority_file());
-    let mut rows = vec![["FILE", "NAME", "EXPIRES", "STATE"].map(str::to_owned).to_vec()];
+    let mut table = Table::left_aligned(["FILE", "NAME", "EXPIRES", "STATE"]);
     let retiring = dir.former_signers(&authorities)?;
     for authority in authorities.certificates() {
         let is_former = retiring.iter().any(|(_, signer)| signer.certificate == *authority);
-        rows.push(row(&file, authority, if is_former { "former authority" } else { "authority" }.to_owned()));
+        table.push(row(&file, authority, if is_former { "former authority" } else { "authority" }.to_owned()));
     }
     // List a superseded certificate only while it could still be used.
     let replaced =
@@ -49,13 +49,13 @@ pub(super) fn rows(dir: &CertDir) -> Result<Vec<Vec<String>>> {
         let revoked = authorities.revoked_at(&certificate).map(|at| format!("revoked {}", time(at)));
         let state =
             revoked.unwrap_or_else(|| rejection_reason(&authorities, &certificate).unwrap_or("valid").to_owned());
-        rows.push(row(&path, &certificate, state));
+        table.push(row(&path, &certificate, state));
         listed.extend(serial(&certificate).ok());
     }
     let entries = authorities.lists().flat_map(|list| &list.serials);
     for (serial, at) in entries.filter(|(serial, _)| !listed.contains(*serial)) {
         let name = format!("serial {}", hex(serial));
-        rows.push(vec![file.display().to_string(), name, "-".to_owned(), format!("revoked {}", time(*at))]);
+        table.push([file.display().to_string(), name, "-".to_owned(), format!("revoked {}", time(*at))]);
     }
-    Ok(rows)
+    Ok(table)
 }

@@ -8,8 +8,6 @@ mod issue;
 mod kubernetes;
 mod list;
 
-use crate::output::table::Table;
-
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -205,7 +203,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Rotate(args) => rotate(&args)?,
         Command::Retire(args) => retire(&args)?,
         Command::Bootstrap(args) => bootstrap::run(&args).await?,
-        Command::List(args) => Table::from_rows(list::rows(&args.cluster_file.open_cert_dir()?)?).print()?,
+        Command::List(args) => list::table(&args.cluster_file.open_cert_dir()?)?.print()?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -74,14 +74,14 @@ pub(super) async fn list(args: &ListArgs) -> Result<()> {
     if args.json {
         return Ok(say!("{}", serde_json::to_string_pretty(&report)?)?);
     }
-    let mut rows = vec![["ID", "TENANT", "BY", "CREATED", "DEADLINE", "BACKUPS", "STAGE"].map(str::to_owned).to_vec()];
+    let mut table = Table::left_aligned(["ID", "TENANT", "BY", "CREATED", "DEADLINE", "BACKUPS", "STAGE"]);
     for request in report.requests {
         let stage = stage(&request);
         let DeleteReport { id, tenant, requested_by, created, deadline, backups, .. } = request;
         let backups = backups.map_or_else(|| "unknown".to_owned(), |backups| backups.len().to_string());
-        rows.push(vec![id, tenant, requested_by, created, deadline, backups, stage]);
+        table.push([id, tenant, requested_by, created, deadline, backups, stage]);
     }
-    Table::from_rows(rows).print()?;
+    table.print()?;
     if let Some(why) = report.backups_error {
         eprintln!("warning: cannot check the backups: {why}");
     }

@@ -41,8 +41,7 @@ pub(super) fn listed(items: impl IntoIterator<Item = impl Display>) -> String {
 fn shards(plan: &RecoveryPlan) -> Result<Table> {
     let numbers =
         ["shard", "from node", "records", "unconfirmed", "known missing"].map(|title| (title, ColumnAlignment::Right));
-    let columns = numbers.into_iter().chain([("last write", ColumnAlignment::Left)]);
-    let mut table = Table::new(columns.map(|(title, alignment)| (title.to_owned(), alignment)));
+    let mut table = Table::new(numbers.into_iter().chain([("last write", ColumnAlignment::Left)]));
     let earlier = plan.cluster.catalogue().recoveries()?;
     for shard in &plan.shards {
         let (state, end) = (&shard.state, shard.state.next_offset.0);
