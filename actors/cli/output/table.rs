@@ -114,6 +114,11 @@ impl Table {
         self.lines().iter().try_for_each(|line| say!("{line}"))
     }
 
+    /// Like [`Self::write`], to standard output.
+    pub(crate) fn print_styled(&self) -> io::Result<()> {
+        self.write(&mut io::stdout().lock(), TextStyle::stdout())
+    }
+
     /// Writes the table with colours, or nothing if it has no rows.
     pub(crate) fn write(&self, out: &mut impl Write, paint: TextStyle) -> io::Result<()> {
         let mut lines = self.aligned();
@@ -128,6 +133,11 @@ impl Table {
         }
         Ok(())
     }
+}
+
+/// Returns the cell for a value that may be absent.
+pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! `millpond feed`: creates, lists and deletes feeds, which are read-only Kafka topics of a log query.
 
-use std::io;
 use std::process::ExitCode;
 
 use anyhow::Result;
@@ -10,7 +9,7 @@ use millpond_api::kafka::{FEEDS_PATH, FeedChange, FeedList, FeedReport, FeedRequ
 use millpond_core::kafka::topic::check_name;
 
 use crate::cluster::{Request, catalogue};
-use crate::commands::{TenantScopedNodesArgs, TextStyle};
+use crate::commands::TenantScopedNodesArgs;
 use crate::output::confirmation::StoredChange;
 use crate::output::escape::{escaped, print_json};
 use crate::output::table::Table;
@@ -153,5 +152,5 @@ async fn list(args: &ListArgs) -> Result<()> {
     for FeedReport { tenant, name, query, author, changed_at } in list.feeds {
         table.push([tenant, name, changed_at, author, query]);
     }
-    Ok(table.write(&mut io::stdout().lock(), TextStyle::stdout())?)
+    Ok(table.print_styled()?)
 }

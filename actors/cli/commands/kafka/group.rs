@@ -11,10 +11,10 @@ use millpond_api::kafka::{
 };
 
 use crate::cluster::{Request, catalogue};
-use crate::commands::{TenantScopedNodesArgs, TextStyle, pluralize, url_query};
+use crate::commands::{TenantScopedNodesArgs, pluralize, url_query};
 use crate::output::escape::{escaped, print_json};
 use crate::output::table::ColumnAlignment::{Left, Right};
-use crate::output::table::Table;
+use crate::output::table::{Table, or_dash};
 
 /// Show Kafka's consumer groups and their lag
 #[derive(ClapArgs, Debug)]
@@ -137,14 +137,6 @@ async fn report(
     Ok(print(&list.groups)?)
 }
 
-fn print_table(table: &Table) -> io::Result<()> {
-    table.write(&mut io::stdout().lock(), TextStyle::stdout())
-}
-
-fn or_dash(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
-}
-
 fn state_text(state: GroupState) -> &'static str {
     match state {
         GroupState::Stable => "stable",
@@ -191,7 +183,7 @@ fn print_list(groups: &[GroupReport]) -> io::Result<()> {
             table.push(group.clone().into_iter().chain(topic));
         }
     }
-    print_table(&table)
+    table.print_styled()
 }
 
 fn print_details(groups: &[GroupReport]) -> io::Result<()> {
@@ -218,7 +210,7 @@ fn print_members(GroupReport { members, topics, .. }: &GroupReport) -> io::Resul
         table.push([member.id.clone(), member.client.clone(), is_assigned.to_owned()]);
     }
     say!()?;
-    print_table(&table)
+    table.print_styled()
 }
 
 fn print_partitions(topic: &TopicReport) -> io::Result<()> {
@@ -230,5 +222,5 @@ fn print_partitions(topic: &TopicReport) -> io::Result<()> {
         let member = or_dash(row.member.as_ref());
         table.push([row.partition.to_string(), or_dash(row.committed), or_dash(row.end), member, lag_text(&row.lag)]);
     }
-    print_table(&table)
+    table.print_styled()
 }

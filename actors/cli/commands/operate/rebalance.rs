@@ -5,12 +5,11 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Args as ClapArgs;
 use millpond_api::moves::ProposedMoveReport;
-use millpond_core::id::NodeId;
 use serde_json::json;
 
 use crate::cluster::admin::{ClusterChangeProgress, cluster, post, print_result, wait};
 use crate::commands::{NodesArgs, fetch_json};
-use crate::output::table::Table;
+use crate::output::table::{Table, or_dash};
 
 /// Balance replicas and bytes across nodes and zones, and replace lost replicas
 #[derive(ClapArgs, Debug)]
@@ -69,15 +68,21 @@ fn lines(proposed: &[ProposedMoveReport]) -> Vec<String> {
     if proposed.is_empty() {
         return vec!["no moves needed".to_owned()];
     }
-    let node = |node: Option<NodeId>| node.map_or_else(|| "-".to_owned(), |node| node.to_string());
     let row = |proposed_move: &ProposedMoveReport| {
-        vec![proposed_move.shard.clone(), node(proposed_move.from), node(proposed_move.to), proposed_move.why.clone()]
+        vec![
+            proposed_move.shard.clone(),
+            or_dash(proposed_move.from),
+            or_dash(proposed_move.to),
+            proposed_move.why.clone(),
+        ]
     };
     Table::left_aligned(["SHARD", "FROM", "TO", "WHY"]).with_rows(proposed.iter().map(row)).lines()
 }
 
 #[cfg(test)]
 mod tests {
+    use millpond_core::id::NodeId;
+
     use super::*;
 
     #[test]

@@ -18,7 +18,7 @@ use super::split_brain;
 use crate::cluster::admin::{ClusterChangeProgress, cluster, confirm, post, print_result, wait};
 use crate::commands::{NodesArgs, fetch_json};
 use crate::output::screen::OutputTerminal;
-use crate::output::table::Table;
+use crate::output::table::{Table, or_dash};
 
 /// Timeout for a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -196,9 +196,7 @@ fn lines(shards: &[ShardView], cluster: &ClusterReport) -> Vec<(String, Option<&
     for shard in shards {
         let nodes: Vec<String> = shard.replicas.iter().map(|replica| replica.node.to_string()).collect();
         let moves = cluster.moves.iter().filter(|under_way| under_way.shard == ShardId(shard.shard).to_string());
-        let node_label = |node: Option<NodeId>| node.map_or_else(|| "-".to_owned(), |node| node.to_string());
-        let moves =
-            moves.map(|it| format!("{} to {} ({}): {}", node_label(it.from), node_label(it.to), it.why, it.stage));
+        let moves = moves.map(|it| format!("{} to {} ({}): {}", or_dash(it.from), or_dash(it.to), it.why, it.stage));
         table.push([
             shard.shard.to_string(),
             shard.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),

@@ -9,7 +9,7 @@ use millpond_core::rules::LabelMap;
 use millpond_core::rules::rule::ALERT_NAME_LABEL;
 use millpond_core::rules::spec::duration_text;
 
-use crate::commands::{TextStyle, selector};
+use crate::commands::selector;
 pub(super) use crate::output::escape::{escaped, print_json};
 use crate::output::table::{ColumnAlignment, Table};
 
@@ -80,8 +80,7 @@ pub(super) fn print_table(titles: &[&str], rows: impl IntoIterator<Item = Vec<St
             ColumnAlignment::Left
         }
     };
-    let table = Table::new(titles.iter().map(|title| (*title, alignment(*title)))).with_rows(rows);
-    table.write(&mut io::stdout().lock(), TextStyle::stdout())
+    Table::new(titles.iter().map(|title| (*title, alignment(*title)))).with_rows(rows).print_styled()
 }
 
 pub(super) fn warn(warning: &str) {

@@ -9,11 +9,12 @@ use clap::{Args as ClapArgs, Subcommand};
 use millpond_actors::runtime::timestamp;
 use millpond_api::access::SetTenantLimitsRequest;
 use millpond_core::access::TenantLimits;
+use millpond_core::config::ConfigDuration;
 use serde_json::json;
 
 use crate::cluster::admin::{post, print_result};
 use crate::commands::{NodesArgs, bytes_argument, fetch_json, human_bytes};
-use crate::output::table::Table;
+use crate::output::table::{Table, or_dash};
 
 const PATH: &str = "/api/v1/tenants";
 
@@ -145,22 +146,16 @@ async fn list(args: &TenantListArgs) -> Result<()> {
         return Ok(say!("{}", serde_json::to_string_pretty(&tenants)?)?);
     }
     let mut table = Table::left_aligned(["TENANT", "RATE", "BURST", "STREAMS", "QUERIES", "TAILS", "RETENTION"]);
-    let shown = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
-    let number = |value: Option<u64>| shown(value.map(|value| value.to_string()));
     for (tenant, limits) in tenants {
         let rate = limits.rate();
         table.push([
             tenant,
-            shown(rate.map(|rate| format!("{}/s", human_bytes(rate.bytes)))),
-            shown(rate.map(|rate| human_bytes(rate.burst))),
-            number(limits.streams),
-            number(limits.queries),
-            number(limits.tails),
-            shown(
-                limits
-                    .retention_seconds
-                    .map(|kept| millpond_core::config::ConfigDuration(Duration::from_secs(kept)).to_string()),
-            ),
+            or_dash(rate.map(|rate| format!("{}/s", human_bytes(rate.bytes)))),
+            or_dash(rate.map(|rate| human_bytes(rate.burst))),
+            or_dash(limits.streams),
+            or_dash(limits.queries),
+            or_dash(limits.tails),
+            or_dash(limits.retention_seconds.map(|kept| ConfigDuration(Duration::from_secs(kept)))),
         ]);
     }
     Ok(table.print()?)

@@ -139,5 +139,5 @@ pub(super) async fn list(args: &ListArgs) -> Result<()> {
         let stages = Pipeline::parse(&source).map_or_else(|_| "unknown to this build".to_owned(), |it| describe(&it));
         table.push([tenant, changed_at, author, stages]);
     }
-    Ok(table.write(&mut io::stdout().lock(), TextStyle::stdout())?)
+    Ok(table.print_styled()?)
 }

@@ -19,7 +19,7 @@ pub(super) fn show(plan: &RecoveryPlan) -> Result<()> {
     say!("cluster    {}", plan.predecessor())?;
     say!("surviving  nodes: {}", listed(plan.surviving_nodes()))?;
     say!("lost       nodes: {}\n", listed(plan.lost_nodes().into_keys()))?;
-    shards(plan)?.write(&mut io::stdout().lock(), TextStyle::stdout())?;
+    shards(plan)?.print_styled()?;
     sections([kept(plan), missing(plan), warnings(plan)])
 }
 
