@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use millpond_api::moves::MoveReport;
 use millpond_api::nodes::{ClusterReport, MemberReport};
 use serde_json::Value;
@@ -82,24 +82,17 @@ pub(crate) async fn wait(
     timeout: Option<Duration>,
     mut poll: impl AsyncFnMut() -> Result<ClusterChangeProgress>,
 ) -> Result<String> {
-    let bar = ProgressBar::new_spinner();
+    let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
     bar.set_style(ProgressStyle::with_template("{spinner} {elapsed} {msg}").expect("a valid template"));
     let began = Instant::now();
     loop {
         let message = match poll().await {
-            Ok(ClusterChangeProgress::Done(message)) => {
-                bar.finish_and_clear();
-                return Ok(message);
-            }
-            Ok(ClusterChangeProgress::Failed(message)) => {
-                bar.finish_and_clear();
-                bail!("{message}");
-            }
+            Ok(ClusterChangeProgress::Done(message)) => return Ok(message),
+            Ok(ClusterChangeProgress::Failed(message)) => bail!("{message}"),
             Ok(ClusterChangeProgress::Wait(message)) => message,
             Err(error) => format!("{error:#}"),
         };
         if let Some(timeout) = timeout.filter(|timeout| began.elapsed() >= *timeout) {
-            bar.finish_and_clear();
             bail!("timed out after {} s: {message}", timeout.as_secs());
         }
         bar.set_message(message);
