@@ -164,8 +164,7 @@ async fn list(args: &NodeListArgs) -> Result<()> {
     }
     let screen = OutputTerminal::stdout();
     for (line, level) in lines(&cluster, screen.width()) {
-        let line = level.map_or_else(|| screen.paint.sanitize(&line), |level| screen.paint.level(level, &line));
-        say!("{line}")?;
+        say!("{}", screen.paint.level(level.unwrap_or_default(), &line))?;
     }
     Ok(())
 }
@@ -321,8 +320,7 @@ async fn finish_join(args: &JoinArgs, applicant: &JoinCandidate, message: &str) 
         args.json,
         &json!({ "node": node, "store": applicant.store, "follows": !args.no_wait }),
         &format!("node {node} {message}"),
-    )?;
-    Ok(())
+    )
 }
 
 /// Checks whether the node is connected to the cluster and has caught up with its metadata.
@@ -365,14 +363,12 @@ async fn drain(DrainArgs { one, no_wait }: &DrainArgs) -> Result<()> {
         let why = seen.and_then(|seen| drain_blocker(&seen, member(&seen, id).ok()?));
         let more = why.as_ref().map(|why| format!("; {why}")).unwrap_or_default();
         let words = format!("node {id} is draining{more}");
-        print_result(one.json, &json!({ "node": id, "draining": true, "waits": why }), &words)?;
-        return Ok(());
+        return print_result(one.json, &json!({ "node": id, "draining": true, "waits": why }), &words);
     }
     let mut most = None;
     let look = async || Ok(drain_status(&cluster(&one.nodes).await?, id, &mut most));
     let message = wait(None, look).await?;
-    print_result(one.json, &json!({ "node": id, "empty": true }), &message)?;
-    Ok(())
+    print_result(one.json, &json!({ "node": id, "empty": true }), &message)
 }
 
 /// Checks whether a node is empty. `most` tracks the highest replica count seen since the drain began.
@@ -423,8 +419,7 @@ async fn undrain(args: &NodeIdArgs) -> Result<()> {
         args.json,
         &json!({ "node": args.id, "draining": false }),
         &format!("node {} can hold replicas again", args.id),
-    )?;
-    Ok(())
+    )
 }
 
 async fn remove(args: &NodeIdArgs) -> Result<()> {
@@ -440,8 +435,7 @@ async fn remove(args: &NodeIdArgs) -> Result<()> {
         args.json,
         &json!({ "node": id, "removed": true }),
         &format!("node {id} was removed from the cluster; stop its process"),
-    )?;
-    Ok(())
+    )
 }
 
 /// Describes what prevents the removal of a node, if anything.

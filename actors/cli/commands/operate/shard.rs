@@ -162,19 +162,20 @@ fn path(shard: ShardId) -> String {
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     match args.command {
-        Command::List(args) => list(&args).await,
-        Command::Add(args) => add(&args).await,
-        Command::Move(args) => begin_move(&args).await,
-        Command::TransferLeader(args) => transfer_leader(&args).await,
-        Command::SplitBrainCheck(ShardListArgs { nodes, json }) => split_brain::run(&nodes, json).await,
+        Command::List(args) => list(&args).await?,
+        Command::Add(args) => add(&args).await?,
+        Command::Move(args) => begin_move(&args).await?,
+        Command::TransferLeader(args) => transfer_leader(&args).await?,
+        Command::SplitBrainCheck(ShardListArgs { nodes, json }) => return split_brain::run(&nodes, json).await,
     }
+    Ok(ExitCode::SUCCESS)
 }
 
-async fn list(args: &ShardListArgs) -> Result<ExitCode> {
+async fn list(args: &ShardListArgs) -> Result<()> {
     if args.json {
         let shards: serde_json::Value = fetch_json(&args.nodes, "/api/v1/shards").await?;
         say!("{}", serde_json::to_string_pretty(&shards)?)?;
-        return Ok(ExitCode::SUCCESS);
+        return Ok(());
     }
     let mut shards: Vec<ShardView> = fetch_json(&args.nodes, "/api/v1/shards").await?;
     shards.sort_by_key(|shard| shard.shard);
@@ -182,11 +183,9 @@ async fn list(args: &ShardListArgs) -> Result<ExitCode> {
     let screen = OutputTerminal::stdout();
     let mut text = Vec::new();
     for (line, level) in lines(&shards, &cluster) {
-        let line = level.map_or_else(|| screen.paint.sanitize(&line), |level| screen.paint.level(level, &line));
-        writeln!(text, "{line}")?;
+        writeln!(text, "{}", screen.paint.level(level.unwrap_or_default(), &line))?;
     }
-    screen.show(&text, true)?;
-    Ok(ExitCode::SUCCESS)
+    Ok(screen.show(&text, true)?)
 }
 
 /// Returns the output lines, each with the log level that selects its colour.
@@ -215,7 +214,7 @@ fn lines(shards: &[ShardView], cluster: &ClusterReport) -> Vec<(String, Option<&
     table.lines().into_iter().zip(levels).collect()
 }
 
-async fn add(args: &AddArgs) -> Result<ExitCode> {
+async fn add(args: &AddArgs) -> Result<()> {
     let total = args.total;
     confirm(args.yes, "Shards cannot be removed, and most writes will take two commits instead of one.")?;
     post(&args.nodes, "/api/v1/shards", &json!({ "total": total })).await?;
@@ -232,17 +231,15 @@ async fn add(args: &AddArgs) -> Result<ExitCode> {
         })
     };
     let message = wait(Some(OPEN_TIMEOUT), look).await?;
-    print_result(args.json, &json!({ "total": total }), &message)?;
-    Ok(ExitCode::SUCCESS)
+    print_result(args.json, &json!({ "total": total }), &message)
 }
 
-async fn begin_move(args: &MoveArgs) -> Result<ExitCode> {
+async fn begin_move(args: &MoveArgs) -> Result<()> {
     let &MoveArgs { shard, from, to, .. } = args;
     post(&args.nodes, &format!("/api/v1/shards/{}/move", path(shard)), &json!({ "from": from, "to": to })).await?;
     let value = json!({ "shard": shard.to_string(), "from": from, "to": to, "over": !args.no_wait });
     if args.no_wait {
-        print_result(args.json, &value, &format!("started moving {shard} from node {from} to node {to}"))?;
-        return Ok(ExitCode::SUCCESS);
+        return print_result(args.json, &value, &format!("started moving {shard} from node {from} to node {to}"));
     }
     let (mut seen, began) = (false, Instant::now());
     let look = async || {
@@ -260,8 +257,7 @@ async fn begin_move(args: &MoveArgs) -> Result<ExitCode> {
         })
     };
     let message = wait(None, look).await?;
-    print_result(args.json, &value, &message)?;
-    Ok(ExitCode::SUCCESS)
+    print_result(args.json, &value, &message)
 }
 
 /// Returns true if the node has a replica of the group that is a voter or about to become one.
@@ -274,7 +270,7 @@ async fn holds(nodes: &NodesArgs, cluster: &ClusterReport, shard: ShardId, node:
     Ok(of.into_iter().any(|replica| replica.node == node.0))
 }
 
-async fn transfer_leader(args: &TransferLeaderArgs) -> Result<ExitCode> {
+async fn transfer_leader(args: &TransferLeaderArgs) -> Result<()> {
     let &TransferLeaderArgs { shard, to, .. } = args;
     post(&args.nodes, &format!("/api/v1/shards/{}/transfer-leader", path(shard)), &json!({ "to": to })).await?;
     let look = async || {
@@ -287,8 +283,7 @@ async fn transfer_leader(args: &TransferLeaderArgs) -> Result<ExitCode> {
         })
     };
     let message = wait(Some(TRANSFER_TIMEOUT), look).await?;
-    print_result(args.json, &json!({ "shard": shard.to_string(), "leader": to }), &message)?;
-    Ok(ExitCode::SUCCESS)
+    print_result(args.json, &json!({ "shard": shard.to_string(), "leader": to }), &message)
 }
 
 #[cfg(test)]
