@@ -5,6 +5,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Component, Path, PathBuf};
 
+use anyhow::Context as _;
+
 /// The mode of a file with secrets or records.
 pub(crate) const OWNER_ONLY: u32 = 0o600;
 
@@ -37,6 +39,11 @@ impl Drop for PendingFile {
 
 pub(crate) fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     PendingFile::create(path.with_extension("new"), mode)?.commit(path, content)
+}
+
+/// Reads a text file. An error names the path.
+pub(crate) fn read_text(path: &Path) -> anyhow::Result<String> {
+    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
 pub(crate) fn absolute(file: &Path) -> PathBuf {

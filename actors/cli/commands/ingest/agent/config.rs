@@ -1,7 +1,6 @@
 //! What the agent collects: its flags, and its configuration file.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -12,6 +11,7 @@ use serde::Deserialize;
 
 use super::state;
 use crate::commands::label_argument;
+use crate::files::read_text;
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct SourceArgs {
@@ -45,7 +45,7 @@ struct ConfigFile {
 
 impl ConfigFile {
     fn read(path: &Path) -> Result<Self> {
-        let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let text = read_text(path)?;
         let config: Self = toml::from_str(&text).with_context(|| path.display().to_string())?;
         let has_paths = config.files.iter().all(|files| !files.paths.is_empty());
         ensure!(has_paths, r#"{}: each [[files]] needs paths, such as paths = ["/var/log/*.log"]"#, path.display());
@@ -96,7 +96,7 @@ mod tests {
 
     fn settings(config: &str, flags: &[&str]) -> Result<SourceSettings> {
         let file = tempfile::NamedTempFile::new().unwrap();
-        fs::write(&file, config).unwrap();
+        std::fs::write(&file, config).unwrap();
         let words = [&["agent", "--config", file.path().to_str().unwrap()], flags].concat();
         CommandLine::parse_from(words).sources.settings(Path::new("/state"))
     }

@@ -1,11 +1,10 @@
 //! The arguments of `millpond import`.
 
-use std::fs;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Result, anyhow, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args as ClapArgs, Subcommand, ValueEnum, value_parser};
@@ -24,6 +23,7 @@ use super::source::Source;
 use crate::cluster::ClusterClient;
 use crate::commands::read::time_input::TimeInput;
 use crate::commands::{TenantScopedNodesArgs, label_argument, node_argument, now};
+use crate::files::read_text;
 
 const SOURCE: &str = "Source access";
 /// Timeout for one request to the source. Longer than Loki's default query timeout of one minute.
@@ -295,10 +295,7 @@ impl CommonArgs {
 
 impl SourceAccessArgs {
     fn authorization(&self) -> Result<Option<String>> {
-        let read = |path: &Path| {
-            let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()));
-            text.map(|text| text.trim_end_matches(['\r', '\n']).to_owned())
-        };
+        let read = |path: &Path| read_text(path).map(|text| text.trim_end_matches(['\r', '\n']).to_owned());
         let value = if let Some(path) = &self.source_token_file {
             format!("Bearer {}", read(path)?)
         } else if let Some(path) = &self.source_api_key_file {

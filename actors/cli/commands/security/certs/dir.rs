@@ -22,7 +22,7 @@ use rustls::pki_types::pem::PemObject as _;
 use super::authorities::{CaBundle, has_signed};
 use super::issue::{self, CertSubject, SigningCa};
 use crate::commands::now;
-use crate::files::write_atomically;
+use crate::files::{read_text, write_atomically};
 
 const DIR_NAME: &str = "tls";
 const EXTRA_NAMES: &str = "extra-names.txt";
@@ -53,16 +53,13 @@ pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
     write_atomically(path, text.as_bytes(), mode).with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn read(path: &Path) -> Result<String> {
-    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
-}
-
 fn read_key(path: &Path) -> Result<KeyPair> {
-    KeyPair::from_pem(&read(path)?).with_context(|| format!("{} does not contain a PEM private key", path.display()))
+    KeyPair::from_pem(&read_text(path)?)
+        .with_context(|| format!("{} does not contain a PEM private key", path.display()))
 }
 
 fn read_certificate(path: &Path) -> Result<CertificateDer<'static>> {
-    let found = CertificateDer::from_pem_slice(read(path)?.as_bytes()).ok();
+    let found = CertificateDer::from_pem_slice(read_text(path)?.as_bytes()).ok();
     found.with_context(|| format!("{} does not contain a PEM certificate", path.display()))
 }
 
@@ -106,7 +103,7 @@ impl CertDir {
 
     /// Copies a certificate or key that is about to be overwritten into the `replaced` directory.
     fn keep(&self, path: &Path, name: &str, mode: u32) -> Result<PathBuf> {
-        let (text, directory) = (read(path)?, self.0.join(REPLACED));
+        let (text, directory) = (read_text(path)?, self.0.join(REPLACED));
         fs::create_dir_all(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
         let kept = directory.join(format!("{name}-{}", issue::tag(text.as_bytes())));
         let kept = kept.with_extension(path.extension().unwrap_or_default());
@@ -124,7 +121,7 @@ impl CertDir {
 
     pub(super) fn authorities(&self) -> Result<CaBundle> {
         let (file, mut authorities) = (self.authority_file(), CaBundle::default());
-        authorities.append(&read(&file)?).with_context(|| file.display().to_string())?;
+        authorities.append(&read_text(&file)?).with_context(|| file.display().to_string())?;
         Ok(authorities)
     }
 
@@ -169,7 +166,7 @@ impl CertDir {
 
     pub(super) fn extra_names(&self) -> Result<Vec<Host>> {
         let file = self.0.join(EXTRA_NAMES);
-        let text = if file.exists() { read(&file)? } else { String::new() };
+        let text = if file.exists() { read_text(&file)? } else { String::new() };
         let names: Result<_, _> = text.split_whitespace().map(issue::parse_name).collect();
         names.map_err(anyhow::Error::msg).with_context(|| file.display().to_string())
     }

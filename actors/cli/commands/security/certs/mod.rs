@@ -11,11 +11,12 @@ mod list;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_core::access::Role;
 use millpond_core::config::{ClusterConfigFile, ClusterSettings, Host};
 
+use crate::files::read_text;
 use dir::{CertDir, WrittenFile};
 use issue::CertSubject;
 
@@ -182,7 +183,7 @@ impl ClusterFileArgs {
 
     fn read(&self) -> Result<ClusterSettings> {
         let name = self.cluster.display().to_string();
-        let text = std::fs::read_to_string(&self.cluster).with_context(|| format!("cannot read {name}"))?;
+        let text = read_text(&self.cluster)?;
         Ok(ClusterConfigFile::parse(&text, &name)?.resolve(&name)?)
     }
 
