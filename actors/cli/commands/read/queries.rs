@@ -8,7 +8,7 @@ use millpond_api::queries::{MissingQueriesReport, QueriesReport, RunningQueryRep
 
 use crate::cluster::Request;
 use crate::commands::{NodesArgs, REQUEST_TIMEOUT, TenantScopedNodesArgs, TextStyle, fetch_json, human_bytes};
-use crate::output::table::Table;
+use crate::output::table::{Table, or_dash};
 
 /// List the running queries of all nodes, or cancel one
 #[derive(ClapArgs, Debug)]
@@ -93,7 +93,7 @@ fn row(query: &RunningQueryReport) -> Vec<String> {
         query.kind.clone(),
         query.state.as_str().to_owned(),
         format!("{:.1} s", query.seconds),
-        query.bytes.map_or_else(|| "-".to_owned(), human_bytes),
+        or_dash(query.bytes.map(human_bytes)),
         query.tenant.clone().unwrap_or_else(|| "*".to_owned()),
         query.principal.clone(),
         query.query.replace(['\n', '\r', '\t'], " "),

@@ -44,7 +44,7 @@ pub(crate) fn removal_message(event: &ShipperEvent, dir: &Path) -> Option<String
 
 /// Returns globs for the files in a state directory, which may lie in a followed one.
 pub(super) fn own_files(dir: &Path) -> Vec<String> {
-    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+    let dir = crate::files::absolute(dir);
     // `?` also matches the special character that it replaces.
     let dir = dir.to_string_lossy().trim_end_matches('/').replace(['*', '[', ']', '{', '}', '\\'], "?");
     vec![format!("{dir}/lock"), format!("{dir}/{}/*", spool::DIR)]

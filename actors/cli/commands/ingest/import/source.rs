@@ -8,7 +8,7 @@ use millpond_core::record::Record;
 use super::days::TimeRange;
 use super::elasticsearch::Elasticsearch;
 use super::loki::Loki;
-use crate::commands::{escape_chars, is_terminal_control};
+use crate::output::escape::escaped;
 
 /// The length to which the text of an error response is cut. Elasticsearch repeats an error for every shard.
 const ERROR_CHARACTERS_MAX: usize = 1_000;
@@ -79,7 +79,7 @@ impl Source {
 
 /// Shortens and escapes text from a server, for a terminal.
 pub(super) fn excerpt(text: &str) -> String {
-    escape_chars(&text.chars().take(ERROR_CHARACTERS_MAX).collect::<String>(), is_terminal_control)
+    escaped(&text.chars().take(ERROR_CHARACTERS_MAX).collect::<String>())
 }
 
 /// Returns the error for a request that a server rejected.

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 
 use super::response::{Series, time};
 use crate::commands::{TextStyle, selector};
-use crate::output::table::{ColumnAlignment, Table};
+use crate::output::table::{ColumnAlignment, Table, or_dash};
 
 /// Height of a single-series plot.
 const PLOT_ROWS: usize = 10;
@@ -257,8 +257,7 @@ impl ChartRenderer<'_> {
 /// Returns the minimum, maximum and last value of a series.
 fn stats(series: &Series, curve: &[(f64, f64)]) -> [String; 3] {
     let ends = extremes(curve);
-    let number = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), short);
-    [number(ends.map(|ends| ends.0)), number(ends.map(|ends| ends.1)), last(series)]
+    [or_dash(ends.map(|(least, _)| short(least))), or_dash(ends.map(|(_, most)| short(most))), last(series)]
 }
 
 fn last(series: &Series) -> String {

@@ -8,12 +8,10 @@ use std::io::{self, Write};
 
 use super::response::{Series, time};
 use crate::commands::TextStyle;
-use crate::output::table::{ColumnAlignment, Table};
+use crate::output::table::{ColumnAlignment, Table, or_dash};
 
 /// The maximum number of series for the table layout that has one column per series.
 const COLUMNS_MAX: usize = 8;
-/// Placeholder for a missing sample.
-const MISSING_SAMPLE: &str = "-";
 
 /// Writes a metric result as a table, in the first layout that fits the terminal `width`, if one is given.
 pub(super) fn write(out: &mut impl Write, series: &[Series], width: Option<usize>, paint: TextStyle) -> io::Result<()> {
@@ -57,7 +55,7 @@ fn wide(series: &[Series], names: &[String]) -> Table {
     let columns = names.iter().map(|name| (name.as_str(), ColumnAlignment::Right));
     let mut table = Table::new([("time", ColumnAlignment::Left)].into_iter().chain(columns));
     for (milliseconds, values) in rows {
-        let cells = values.into_iter().map(|value| value.unwrap_or(MISSING_SAMPLE).to_owned());
+        let cells = values.into_iter().map(or_dash);
         table.push([time(milliseconds as f64 / 1e3)].into_iter().chain(cells));
     }
     table
