@@ -47,9 +47,24 @@ enum Command {
     Client(ClientCertArgs),
     Renew(RenewArgs),
     Revoke(RevokeCertsArgs),
-    Rotate(RotateCaArgs),
-    Retire(RetireCaArgs),
-    List(CertListArgs),
+    /// Start a CA rotation: add a new CA, which signs all new certificates
+    #[command(after_help = r#"Steps to rotate the CA:
+  millpond certs rotate      then copy tls/authority.pem to every node and client
+  millpond certs renew       then distribute the new certificates and keys
+  millpond certs retire      then copy tls/authority.pem again
+
+Both CAs are trusted until the last step."#)]
+    Rotate(ClusterFileArgs),
+    /// Finish a CA rotation: remove the old CA
+    #[command(after_help = r#"Example:
+  millpond certs retire && scp tls/authority.pem a.example:/etc/millpond/tls/
+
+Nodes then reject all certificates from the old CA and close the connections that use them. CAs that you added to
+tls/authority.pem yourself are kept."#)]
+    Retire(ClusterFileArgs),
+    /// List the certificates with their holders, expiry dates and revocation status
+    #[command(visible_alias = "ls", after_help = "Example:\n  millpond certs list")]
+    List(ClusterFileArgs),
     Bootstrap(bootstrap::Args),
 }
 
@@ -143,39 +158,6 @@ struct RevokeCertsArgs {
     cluster_file: ClusterFileArgs,
 }
 
-/// Start a CA rotation: add a new CA, which signs all new certificates
-#[derive(ClapArgs, Debug)]
-#[command(after_help = r#"Steps to rotate the CA:
-  millpond certs rotate      then copy tls/authority.pem to every node and client
-  millpond certs renew       then distribute the new certificates and keys
-  millpond certs retire      then copy tls/authority.pem again
-
-Both CAs are trusted until the last step."#)]
-struct RotateCaArgs {
-    #[command(flatten)]
-    cluster_file: ClusterFileArgs,
-}
-
-/// Finish a CA rotation: remove the old CA
-#[derive(ClapArgs, Debug)]
-#[command(after_help = r#"Example:
-  millpond certs retire && scp tls/authority.pem a.example:/etc/millpond/tls/
-
-Nodes then reject all certificates from the old CA and close the connections that use them. CAs that you added to
-tls/authority.pem yourself are kept."#)]
-struct RetireCaArgs {
-    #[command(flatten)]
-    cluster_file: ClusterFileArgs,
-}
-
-/// List the certificates with their holders, expiry dates and revocation status
-#[derive(ClapArgs, Debug)]
-#[command(visible_alias = "ls", after_help = "Example:\n  millpond certs list")]
-struct CertListArgs {
-    #[command(flatten)]
-    cluster_file: ClusterFileArgs,
-}
-
 impl ClusterFileArgs {
     fn dir(&self) -> PathBuf {
         self.cluster.parent().unwrap_or(Path::new("")).to_owned()
@@ -204,7 +186,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Rotate(args) => rotate(&args)?,
         Command::Retire(args) => retire(&args)?,
         Command::Bootstrap(args) => bootstrap::run(&args).await?,
-        Command::List(args) => list::table(&args.cluster_file.open_cert_dir()?)?.print()?,
+        Command::List(args) => list::table(&args.open_cert_dir()?)?.print()?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -290,12 +272,12 @@ fn renew(args: &RenewArgs) -> Result<()> {
     print_written(&written)
 }
 
-fn rotate(args: &RotateCaArgs) -> Result<()> {
-    print_written(&args.cluster_file.open_cert_dir()?.rotate(args.cluster_file.read()?.name.as_str())?)?;
+fn rotate(cluster_file: &ClusterFileArgs) -> Result<()> {
+    print_written(&cluster_file.open_cert_dir()?.rotate(cluster_file.read()?.name.as_str())?)?;
     Ok(say!("\nCopy authority.pem to every node and client, then run `millpond certs renew`.")?)
 }
 
-fn retire(args: &RetireCaArgs) -> Result<()> {
-    let (settings, dir) = (args.cluster_file.read()?, args.cluster_file.open_cert_dir()?);
+fn retire(cluster_file: &ClusterFileArgs) -> Result<()> {
+    let (settings, dir) = (cluster_file.read()?, cluster_file.open_cert_dir()?);
     print_written(&[dir.retire(&holders(&settings, &dir)?)?])
 }
