@@ -22,7 +22,7 @@ use crate::files::{OWNER_ONLY, write_atomically};
 /// The number of names of moved labels to keep. The checkpoint is rewritten for every batch, so it must stay small.
 pub(super) const MOVED_LABELS_MAX: usize = 30;
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct ImportState {
     /// A random number. With `batches`, it forms the idempotency key of the pending batch.
     pub(super) id: u64,
@@ -66,21 +66,7 @@ pub(super) struct DayTotals {
 
 impl ImportState {
     pub(super) fn new(range: TimeRange, id: u64) -> Self {
-        let (cursor, (days, moved_labels, rejections)) =
-            (Cursor { time: range.start, done: Vec::new() }, Default::default());
-        Self {
-            id,
-            batches: 0,
-            range,
-            cursor,
-            pending: None,
-            is_read: false,
-            days,
-            reshaped: 0,
-            moved_labels,
-            preexisting: 0,
-            rejections,
-        }
+        Self { id, range, cursor: Cursor { time: range.start, done: Vec::new() }, ..Self::default() }
     }
 
     pub(super) fn stored(&self) -> u64 {

@@ -9,7 +9,7 @@ pub(super) const SECOND: i64 = 1_000_000_000;
 pub(super) const DAY: i64 = 86_400 * SECOND;
 
 /// Nanoseconds since the Unix epoch. The end is exclusive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct TimeRange {
     pub(super) start: i64,
     pub(super) end: i64,

@@ -119,7 +119,7 @@ impl Elasticsearch {
             query: args.query.clone(),
             time_field: field.clone(),
             page_size: args.page_size,
-            range: TimeRange { start: 0, end: 0 },
+            range: TimeRange::default(),
             context: None,
             after: None,
         })

@@ -60,7 +60,7 @@ struct EntryLabels {
 
 impl Loki {
     pub(super) fn new(client: ClusterClient, args: &LokiArgs) -> Self {
-        let (selector, limit, unread) = (args.selector.clone(), args.page_size, TimeRange { start: 0, end: 0 });
+        let (selector, limit, unread) = (args.selector.clone(), args.page_size, TimeRange::default());
         Self { client, selector, limit, window: FIRST_WINDOW, window_max: DAY, unread, parts: Vec::new() }
     }
 

@@ -18,7 +18,7 @@ use crate::cluster::Backoff;
 const RECORDS_PER_TIMESTAMP_MAX: usize = 2_000_000;
 
 /// The place after a record. It does not depend on the order in which the source returns the records of one timestamp.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Cursor {
     /// All records before this position are done.
     pub(super) time: i64,
