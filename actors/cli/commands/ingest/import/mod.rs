@@ -35,7 +35,7 @@ use self::checkpoint::{CheckpointFile, DayTotals, ImportState, PendingBatch};
 use self::days::{SECOND, TimeRange};
 use self::reader::{Cursor, Reader};
 use self::source::Source;
-use self::target::Target;
+use self::target::{Refusal, Target};
 use crate::commands::storage::backup::ProgressReporter;
 use crate::commands::{now, pluralize, state_dir};
 
@@ -151,13 +151,13 @@ impl Import<'_> {
     async fn send_pending(&mut self, warn: impl Fn(&str)) -> Result<()> {
         let Some(pending) = &self.state.pending else { return Ok(()) };
         let key = format!("import-{:016x}-{}", self.state.id, self.state.batches);
-        let rejected = self.target.store(&key, &pending.batch).await?;
-        for (reason, why) in rejected.reasons {
+        let report = self.target.store(&key, &pending.batch).await?;
+        for Refusal { reason, why } in report.refused {
             if self.state.rejections.insert(reason, why.clone()).is_none() {
                 warn(&format!("the target rejects records: {why}"));
             }
         }
-        self.state.complete_pending(rejected.records);
+        self.state.complete_pending(report.refused_count);
         Ok(())
     }
 

@@ -33,24 +33,19 @@ pub(super) struct Target {
     pub(super) identity: String,
 }
 
-/// The records of a batch that a retry would not store either.
-pub(super) struct Rejected {
-    pub(super) records: u64,
-    /// The kinds of rejection, each with an explanation.
-    pub(super) reasons: Vec<(String, String)>,
-}
-
 #[derive(Deserialize)]
-struct IngestReport {
+pub(super) struct IngestReport {
     accepted: u64,
-    refused_count: u64,
-    refused: Vec<Refusal>,
+    /// Once [`Target::store`] has succeeded, the records that a retry would not store either.
+    pub(super) refused_count: u64,
+    /// The kinds of rejection, each with an explanation.
+    pub(super) refused: Vec<Refusal>,
 }
 
 #[derive(Deserialize)]
-struct Refusal {
-    reason: String,
-    why: String,
+pub(super) struct Refusal {
+    pub(super) reason: String,
+    pub(super) why: String,
 }
 
 impl Target {
@@ -85,7 +80,7 @@ impl Target {
     }
 
     /// Stores a batch on a majority of replicas. Fails unless each record is either stored or rejected for good.
-    pub(super) async fn store(&self, key: &str, batch: &Batch) -> Result<Rejected> {
+    pub(super) async fn store(&self, key: &str, batch: &Batch) -> Result<IngestReport> {
         let lenient = if batch.is_current { "true" } else { "false" };
         let headers = [("content-type", "application/x-protobuf"), ("idempotency-key", key), (LENIENT_HEADER, lenient)];
         let response = self.writer.request(Method::POST, PATH, &headers, batch.body.clone()).await?;
@@ -101,7 +96,6 @@ impl Target {
         if report.accepted + report.refused_count != batch.records {
             return Err(rejection(PATH, &response));
         }
-        let reasons = report.refused.into_iter().map(|Refusal { reason, why }| (reason, why)).collect();
-        Ok(Rejected { records: report.refused_count, reasons })
+        Ok(report)
     }
 }
