@@ -16,8 +16,8 @@ use millpond_core::query::plan::Query;
 use millpond_core::query::search::page::RecordFormat;
 use tokio::time::{Instant, sleep};
 
-use super::request::respond;
-use super::search::{invalid, page_request, records_response};
+use super::request::{invalid, respond};
+use super::search::{page_request, records_response};
 use super::streaming;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
 use crate::query::{QueryAdmission, QueryRequest};

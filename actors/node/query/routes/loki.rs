@@ -7,8 +7,8 @@ use millpond_core::query::plan::{Query, RangeParameters, StreamsResultKind};
 use millpond_core::query::time::parse_duration;
 
 use super::request::{
-    INSTANT, LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE, RANGE_DEFAULT, direction, query_text, run_query,
-    selectors, time,
+    INSTANT, LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE, RANGE_DEFAULT, direction, invalid, query_text,
+    run_query, selectors, time,
 };
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes, path_param};
 use crate::query::QueryAdmission;
@@ -28,8 +28,7 @@ async fn query_range(admission: QueryAdmission, request: Request) -> Response {
     run_query(&admission, RANGE, request, |context| {
         let (start, end) = context.range(RANGE_DEFAULT)?;
         if let Some(value) = context.params.get("interval") {
-            let expected = "no interval, because all records up to the limit are returned".to_owned();
-            return Err(QueryError::Parameter { name: "interval".to_owned(), value: value.to_owned(), expected });
+            return Err(invalid("interval", value, "no interval, because all records up to the limit are returned"));
         }
         let step = context.params.get("step").map(|text| parse_duration("step", text)).transpose()?;
         let (limit, direction) = (context.params.number("limit")?, direction(&context.params)?);

@@ -15,7 +15,9 @@ use millpond_core::query::plan::Query;
 use millpond_core::query::time::parse_duration;
 use serde_json::{Value, json};
 
-use super::request::{LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE_DEFAULT, query_text, run_query, selectors};
+use super::request::{
+    LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE_DEFAULT, invalid, query_text, run_query, selectors,
+};
 use crate::http::common::params::RequestParams;
 use crate::http::common::response::json as answer_json;
 use crate::http::error::RequestError;
@@ -58,10 +60,7 @@ fn volume_query(context: &QueryRequestContext, ranged: bool) -> Result<Query, Qu
     let by_labels = match params.get("aggregateBy") {
         None | Some("series") => false,
         Some("labels") => true,
-        Some(value) => {
-            let expected = "series or labels".to_owned();
-            return Err(QueryError::Parameter { name: "aggregateBy".to_owned(), value: value.to_owned(), expected });
-        }
+        Some(value) => return Err(invalid("aggregateBy", value, "series or labels")),
     };
     let (limit, target) = (params.number("limit")?, params.get("targetLabels"));
     let parameters = VolumeParameters { start, end, step: step(params)?, ranged, limit, target, by_labels };

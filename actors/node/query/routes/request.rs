@@ -165,12 +165,12 @@ pub(super) fn direction(params: &RequestParams) -> Result<SortDirection, QueryEr
     match params.get("direction").map(str::to_ascii_lowercase).as_deref() {
         None | Some("backward") => Ok(SortDirection::Backward),
         Some("forward") => Ok(SortDirection::Forward),
-        Some(value) => Err(QueryError::Parameter {
-            name: "direction".to_owned(),
-            value: value.to_owned(),
-            expected: "forward or backward".to_owned(),
-        }),
+        Some(value) => Err(invalid("direction", value, "forward or backward")),
     }
+}
+
+pub(super) fn invalid(name: &str, value: &str, expected: &str) -> QueryError {
+    QueryError::Parameter { name: name.to_owned(), value: value.to_owned(), expected: expected.to_owned() }
 }
 
 pub(super) fn time(params: &RequestParams, name: &str, default: i64) -> Result<i64, QueryError> {

@@ -12,7 +12,7 @@ use millpond_core::query::search::page::{PageRequest, RecordFormat};
 use millpond_core::query::time::parse_duration;
 use millpond_core::query::{QueryError, search};
 
-use super::request::{QueryRequestContext, RANGE_DEFAULT, direction, respond, run_query};
+use super::request::{QueryRequestContext, RANGE_DEFAULT, direction, invalid, respond, run_query};
 use super::streaming;
 use crate::http::common::params::RequestParams;
 use crate::http::error::RequestError;
@@ -26,10 +26,6 @@ pub(super) fn routes(admission: QueryAdmission) -> Routes {
         .get_or_post("/api/v1/search/patterns", RequiredAccess::READ, patterns)
         .get_or_post("/api/v1/search/fields", RequiredAccess::READ, fields)
         .build()
-}
-
-pub(super) fn invalid(name: &str, value: &str, expected: &str) -> QueryError {
-    QueryError::Parameter { name: name.to_owned(), value: value.to_owned(), expected: expected.to_owned() }
 }
 
 /// Parses the plain search `q`, or the LogQL log query `query`. With neither, all records match.
