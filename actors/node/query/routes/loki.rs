@@ -4,11 +4,10 @@ use axum::extract::Request;
 use axum::response::Response;
 use millpond_core::query::QueryError;
 use millpond_core::query::plan::{Query, RangeParameters, StreamsResultKind};
-use millpond_core::query::time::parse_duration;
 
 use super::request::{
     INSTANT, LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE, RANGE_DEFAULT, direction, invalid, query_text,
-    run_query, selectors, time,
+    run_query, selectors, step, time,
 };
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes, path_param};
 use crate::query::QueryAdmission;
@@ -30,7 +29,7 @@ async fn query_range(admission: QueryAdmission, request: Request) -> Response {
         if let Some(value) = context.params.get("interval") {
             return Err(invalid("interval", value, "no interval, because all records up to the limit are returned"));
         }
-        let step = context.params.get("step").map(|text| parse_duration("step", text)).transpose()?;
+        let step = step(&context.params)?;
         let (limit, direction) = (context.params.number("limit")?, direction(&context.params)?);
         Query::range(query_text(&context.params), RangeParameters { start, end, step, limit, direction })
     })

@@ -12,11 +12,10 @@ use millpond_core::query::QueryError;
 use millpond_core::query::overview::{FieldParameters, VolumeParameters};
 use millpond_core::query::parser;
 use millpond_core::query::plan::Query;
-use millpond_core::query::time::parse_duration;
 use serde_json::{Value, json};
 
 use super::request::{
-    LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE_DEFAULT, invalid, query_text, run_query, selectors,
+    LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE_DEFAULT, invalid, query_text, run_query, selectors, step,
 };
 use crate::http::common::params::RequestParams;
 use crate::http::common::response::json as answer_json;
@@ -65,10 +64,6 @@ fn volume_query(context: &QueryRequestContext, ranged: bool) -> Result<Query, Qu
     let (limit, target) = (params.number("limit")?, params.get("targetLabels"));
     let parameters = VolumeParameters { start, end, step: step(params)?, ranged, limit, target, by_labels };
     Query::volume(query_text(params), parameters)
-}
-
-fn step(params: &RequestParams) -> Result<Option<i64>, QueryError> {
-    params.get("step").map(|text| parse_duration("step", text)).transpose()
 }
 
 async fn labels(admission: QueryAdmission, request: Request) -> Response {

@@ -173,6 +173,10 @@ pub(super) fn invalid(name: &str, value: &str, expected: &str) -> QueryError {
     QueryError::Parameter { name: name.to_owned(), value: value.to_owned(), expected: expected.to_owned() }
 }
 
+pub(super) fn step(params: &RequestParams) -> Result<Option<i64>, QueryError> {
+    params.get("step").map(|text| parse_duration("step", text)).transpose()
+}
+
 pub(super) fn time(params: &RequestParams, name: &str, default: i64) -> Result<i64, QueryError> {
     params.get(name).map_or(Ok(default), |query_text| parse_time(name, query_text))
 }

@@ -9,10 +9,9 @@ use millpond_core::query::overview::field_counts::{FieldCountsQuery, parse_names
 use millpond_core::query::overview::trends::TrendParameters;
 use millpond_core::query::plan::{self, LogQuery, Query};
 use millpond_core::query::search::page::{PageRequest, RecordFormat};
-use millpond_core::query::time::parse_duration;
 use millpond_core::query::{QueryError, search};
 
-use super::request::{QueryRequestContext, RANGE_DEFAULT, direction, invalid, respond, run_query};
+use super::request::{QueryRequestContext, RANGE_DEFAULT, direction, invalid, respond, run_query, step};
 use super::streaming;
 use crate::http::common::params::RequestParams;
 use crate::http::error::RequestError;
@@ -111,7 +110,7 @@ async fn records(admission: QueryAdmission, request: Request) -> Response {
 async fn patterns(admission: QueryAdmission, request: Request) -> Response {
     run_query(&admission, "search_patterns", request, |context| {
         let (params, (start, end)) = (&context.params, range(context)?);
-        let step = params.get("step").map(|text| parse_duration("step", text)).transpose()?;
+        let step = step(params)?;
         let (compare, by_service) = (params.flag("compare")?, params.flag("by_service")?);
         Query::trends(logs(params)?, TrendParameters { start, end, step, compare, by_service })
     })

@@ -17,11 +17,10 @@ use millpond_core::query::ast::LogQlExpr;
 use millpond_core::query::plan;
 use millpond_core::query::responses::{LabelEncoding, resumable_tail_frame, tail_frame};
 use millpond_core::query::tenant_label::TENANT_LABEL;
-use millpond_core::query::time::parse_time;
 use millpond_core::time::nanos;
 use tokio::time::timeout;
 
-use super::request::{encoding, invalid, query_text, register, require_tenant_label, scope};
+use super::request::{encoding, invalid, query_text, register, require_tenant_label, scope, time};
 use super::{search, stale};
 use crate::http::auth::caller_identity;
 use crate::http::common::params::RequestParams;
@@ -119,8 +118,7 @@ fn tail_request(
     };
     let after = params.get("after").map(position).transpose()?;
     let now = admission.context().request_time();
-    let back = nanos(START_DEFAULT);
-    let start = params.get("start").map_or(Ok(now.saturating_sub(back)), |start| parse_time("start", start))?;
+    let start = time(params, "start", now.saturating_sub(nanos(START_DEFAULT)))?;
     let limit = plan::limit(params.number("limit")?)?;
     if let Some(delay) = params.number("delay_for")?
         && delay > DELAY_MAX.as_secs()
