@@ -19,8 +19,7 @@ use crate::http::common::body::read_json_limited;
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
-use crate::metadata::routes::catalogue::unavailable;
-use crate::security::audit::AuditDetail;
+use crate::metadata::routes::catalogue::{audited, unavailable};
 
 pub fn routes(backups: BackupHandle) -> Routes {
     Routes::builder(RouteTrafficKind::Admin, backups)
@@ -66,7 +65,5 @@ async fn forget(backups: BackupHandle, request: Request) -> Result<Response, Req
             format!("no backup to {url} is recorded; check its spelling, or remove [backup] from the cluster file");
         return Err(RequestError::new(StatusCode::NOT_FOUND, why));
     }
-    let mut response = json(StatusCode::OK, &serde_json::json!({ "done": true }));
-    response.extensions_mut().insert(AuditDetail(format!("forgot the backup store {url}").into()));
-    Ok(response)
+    Ok(audited(&serde_json::json!({ "done": true }), format!("forgot the backup store {url}")))
 }

@@ -30,7 +30,6 @@ use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
 use crate::metadata::catalogue::{change_catalogue, settle_rules};
 use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
 use crate::metadata::routes::cluster::forward_command;
-use crate::security::audit::AuditDetail;
 use crate::status::remote::lagging_nodes;
 use crate::tier::{FormerTier, directory_url};
 
@@ -118,9 +117,7 @@ async fn step(context: NodeContext, request: Request) -> Result<Response, Reques
             format!("restored tokens: {}", add_tokens(&context, tokens, &mut report).await?.join(", "))
         }
     };
-    let mut response = json(StatusCode::OK, &report);
-    response.extensions_mut().insert(AuditDetail(format!("restore of backup {backup}: {action}").into()));
-    Ok(response)
+    Ok(audited(&report, format!("restore of backup {backup}: {action}")))
 }
 
 fn check_batch(items: usize) -> Result<(), RequestError> {
