@@ -29,24 +29,20 @@ pub(super) fn content_from_type(
 ) -> Result<SubmissionContent, RequestError> {
     let kind = kind(header_text(&parts.headers, header::CONTENT_TYPE.as_str())?)?;
     let lenient = parse_bool(LENIENT_HEADER, header_text(&parts.headers, LENIENT_HEADER)?)?.unwrap_or(false);
-    content_with_encoding(
-        parts,
-        principal,
-        (kind, header::CONTENT_ENCODING.as_str()),
-        partial,
-        DecodeOptions { lenient, ..DecodeOptions::default() },
-    )
+    client_content(parts, principal, kind, partial, DecodeOptions { lenient, ..DecodeOptions::default() })
 }
 
-/// Returns the tenant and options of an ingest request of a known format. `encoding` is the name of the header that gives its compression.
-fn content_with_encoding(
+/// Returns the tenant and options of an ingest request of a known format.
+fn client_content(
     parts: &request::Parts,
     principal: &Principal,
-    (kind, encoding): (RequestBodyFormat, &str),
+    kind: RequestBodyFormat,
     partial: bool,
     preset: DecodeOptions,
 ) -> Result<SubmissionContent, RequestError> {
     let headers = &parts.headers;
+    let encoding =
+        if kind == RequestBodyFormat::OtlpGrpc { "grpc-encoding" } else { header::CONTENT_ENCODING.as_str() };
     let times = parts.extensions.get::<PortSettings>().map(|port| port.times.clone()).unwrap_or_default();
     Ok(SubmissionContent::Client {
         tenant: principal.write_tenant(tenant_header(headers)?)?.into(),
@@ -133,9 +129,7 @@ pub(super) fn content(
     kind: RequestBodyFormat,
     preset: DecodeOptions,
 ) -> Result<SubmissionContent, RequestError> {
-    let encoding =
-        if kind == RequestBodyFormat::OtlpGrpc { "grpc-encoding" } else { header::CONTENT_ENCODING.as_str() };
-    content_with_encoding(parts, identity, (kind, encoding), true, preset)
+    client_content(parts, identity, kind, true, preset)
 }
 
 #[cfg(test)]
