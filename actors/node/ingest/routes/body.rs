@@ -40,8 +40,7 @@ pub(super) async fn read(mut body: Body, charge: &mut MemoryReservation) -> Resu
     let mut bytes = BytesMut::with_capacity(declared_length(&body)?);
     let whole = async {
         while let Some(frame) = next_frame(&mut body, charge).await? {
-            let broken =
-                |error| RequestError::new(StatusCode::BAD_REQUEST, format!("the request body is incomplete: {error}"));
+            let broken = |error| RequestError::bad_request(format!("the request body is incomplete: {error}"));
             // Ignore trailers.
             let Ok(data) = frame.map_err(broken)?.into_data() else { continue };
             if bytes.len() + data.len() > limits::REQUEST_BYTES_MAX {

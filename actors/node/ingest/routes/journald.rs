@@ -46,10 +46,7 @@ pub(super) async fn upload(
             Ok(None) => break,
             // The client will resend the entries that are not stored yet.
             Ok(Some(Err(error))) => {
-                return Err(RequestError::new(
-                    StatusCode::BAD_REQUEST,
-                    format!("the request body is incomplete: {error}"),
-                ));
+                return Err(RequestError::bad_request(format!("the request body is incomplete: {error}")));
             }
             Ok(Some(Ok(frame))) => {
                 inbox.feed(&frame.into_data().unwrap_or_default()).await?;

@@ -1,6 +1,6 @@
 //! Derives the description of an ingest body (tenant, format, encoding, deduplication) from the URL and the headers.
 
-use axum::http::{HeaderMap, StatusCode, header, request};
+use axum::http::{HeaderMap, header, request};
 use millpond_api::restore::RESTORE_PARTITION_HEADER;
 use millpond_core::access::Principal;
 use millpond_core::id::{IdempotencyKey, ShardId};
@@ -73,7 +73,7 @@ pub(super) fn restore_content(headers: &HeaderMap) -> Result<SubmissionContent, 
     let key = header_text(headers, KEY_HEADER)?.filter(|key| key.len() == 32);
     let key = key.and_then(|key| u128::from_str_radix(key, 16).ok());
     let why = "a restore request needs an Idempotency-Key of 32 hexadecimal digits";
-    let key = key.ok_or_else(|| RequestError::new(StatusCode::BAD_REQUEST, why))?;
+    let key = key.ok_or_else(|| RequestError::bad_request(why))?;
     let partition = header_text(headers, RESTORE_PARTITION_HEADER)?.map(|text| text.parse().map(ShardId)).transpose();
     let partition = partition.map_err(|_| RequestError::bad_request("the partition must be a shard's number"))?;
     Ok(SubmissionContent::Restored { key: IdempotencyKey(key), shard: partition })
@@ -91,7 +91,7 @@ fn parse_bool(name: &str, value: Option<&str>) -> Result<Option<bool>, RequestEr
     let read = |value: &str| match value.to_ascii_lowercase().as_str() {
         "true" | "on" | "1" => Ok(true),
         "false" | "off" | "0" => Ok(false),
-        _ => Err(RequestError::new(StatusCode::BAD_REQUEST, format!("`{name}` must be true or false"))),
+        _ => Err(RequestError::bad_request(format!("`{name}` must be true or false"))),
     };
     value.map(read).transpose()
 }
@@ -100,7 +100,7 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, RequestError> 
     match header_text(headers, KEY_HEADER)? {
         Some(key) if key.is_empty() || key.len() > limits::IDEMPOTENCY_KEY_BYTES_MAX => {
             let most = limits::IDEMPOTENCY_KEY_BYTES_MAX;
-            Err(RequestError::new(StatusCode::BAD_REQUEST, format!("an Idempotency-Key must have 1 to {most} bytes")))
+            Err(RequestError::bad_request(format!("an Idempotency-Key must have 1 to {most} bytes")))
         }
         key => Ok(key.map(str::to_owned)),
     }
@@ -113,10 +113,7 @@ pub(super) fn preset(parts: &request::Parts, parameters: &[&'static str]) -> Res
     let labels: Vec<String> =
         labels.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect();
     if labels.len() > limits::LABELS_MAX {
-        return Err(RequestError::new(
-            StatusCode::BAD_REQUEST,
-            format!("`labels` lists more than {} fields", limits::LABELS_MAX),
-        ));
+        return Err(RequestError::bad_request(format!("`labels` lists more than {} fields", limits::LABELS_MAX)));
     }
     let defaults = parameters.iter().filter_map(|name| Some((*name, params.get(name)?.into()))).collect();
     Ok(DecodeOptions { defaults, labels, ..DecodeOptions::default() })
