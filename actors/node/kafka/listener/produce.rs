@@ -27,7 +27,7 @@ use millpond_core::protocol::{ProtocolError, RejectionReason};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::requests::refuse_transactions;
+use super::requests::{first_error, refuse_transactions};
 use super::{KafkaPort, PROTOCOL, Reply};
 use crate::ingest::handler::failure_status;
 use crate::ingest::{IngestResult, IngestStatus, KafkaBatch, SubmissionContent, TOO_MANY_STREAMS};
@@ -85,8 +85,8 @@ impl Producer {
             let store =
                 |queued: Result<QueuedBatch, Refusal>| async { shared.store(queued?, deadline, acks != 0).await };
             let outcomes = join_all(batches.into_iter().map(store)).await;
-            let error = outcomes.iter().map(ErrorCode::of).find(|error| *error != ErrorCode::None);
-            shared.port.kafka.metrics.answered(header.api, error.unwrap_or_default());
+            let error = first_error(outcomes.iter().map(ErrorCode::of));
+            shared.port.kafka.metrics.answered(header.api, error);
             let (is_last, mut outcomes) = (shared.awaits_retry.load(Ordering::Relaxed), outcomes.into_iter());
             let topics =
                 map_topics(topics, |_, partition| (partition, outcomes.next().expect("each batch has an outcome")));

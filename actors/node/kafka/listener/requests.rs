@@ -42,7 +42,7 @@ pub(super) struct Session {
     is_refusal_audited: bool,
 }
 
-fn first_error(mut errors: impl Iterator<Item = ErrorCode>) -> ErrorCode {
+pub(super) fn first_error(mut errors: impl Iterator<Item = ErrorCode>) -> ErrorCode {
     errors.find(|error| *error != ErrorCode::None).unwrap_or_default()
 }
 
