@@ -119,18 +119,17 @@ impl NodeSample {
 /// The source of this node's live status updates, as shown in the web UI. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct LiveUpdates {
-    context: NodeContext,
     storage: StorageHandle,
     sample: Arc<Mutex<NodeSample>>,
 }
 
 impl LiveUpdates {
     pub fn new(storage: StorageHandle) -> Self {
-        Self { context: storage.context.clone(), storage, sample: Arc::default() }
+        Self { storage, sample: Arc::default() }
     }
 
     pub fn context(&self) -> &NodeContext {
-        &self.context
+        &self.storage.context
     }
 
     fn sample(&self) -> MutexGuard<'_, NodeSample> {
@@ -139,8 +138,8 @@ impl LiveUpdates {
 
     /// Returns this node's next live status update. If the client is up to date, waits for an event or for the next periodic sample.
     async fn next_local(&self, LiveRequest { after, gzip }: LiveRequest) -> (LiveCursor, LiveUpdate) {
-        let after = if after.boot == self.context.env.boot { after } else { LiveCursor::default() };
-        let history = self.context.tree.history();
+        let after = if after.boot == self.context().env.boot { after } else { LiveCursor::default() };
+        let history = self.context().tree.history();
         let latest = Some(self.sample()).filter(|sample| sample.cursor == after).and_then(|sample| sample.at);
         if let Some(at) = latest {
             let _ = timeout_at(at + limits::LIVE_EVERY, history.wait_for_event_after(after.event)).await;
@@ -148,12 +147,12 @@ impl LiveUpdates {
         }
         let mut sample = self.sample();
         if sample.at.is_none_or(|at| at.elapsed() >= limits::LIVE_GAP) {
-            sample.refresh(&self.context);
+            sample.refresh(self.context());
         }
         let mut events = history.after(after.event);
         events.retain(|event| event.number <= sample.cursor.event);
         let update = LiveNodeUpdate {
-            node: self.context.env.node,
+            node: self.context().env.node,
             whole: after.version == 0,
             status: LiveNodeStatus::of(&self.storage),
             actors: sample.actors.changes_since(after.version),

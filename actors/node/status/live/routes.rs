@@ -60,7 +60,7 @@ async fn watch((live, slots): (LiveUpdates, Arc<Semaphore>), mut request: Reques
 async fn initial_updates(live: &LiveUpdates) -> Response {
     let cluster = ClusterFeed::default().next(live.context(), false).await;
     let first = |(node, _)| async move {
-        live.context
+        live.context()
             .ask(node, live, LiveRequest::default())
             .await
             .map_or_else(|error| unresponsive_update(node, &error), |(_, update)| update)
@@ -151,7 +151,7 @@ impl LiveFeed {
                 if *is_unresponsive {
                     sleep(limits::LIVE_EVERY).await;
                 }
-                match live.context.ask(*node, &*live, *ask).await {
+                match live.context().ask(*node, &*live, *ask).await {
                     Ok((cursor, update)) => {
                         (ask.after, *is_unresponsive) = (cursor, false);
                         Some(update)
