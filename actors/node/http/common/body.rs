@@ -39,16 +39,21 @@ pub async fn read_json_limited<T: DeserializeOwned>(request: Request, max_bytes:
 
 /// Reads a whole body of at most `max_bytes` bytes.
 pub async fn read_limited(body: Body, max_bytes: usize) -> Result<Bytes, RequestError> {
+    read_named(body, max_bytes, "request body").await
+}
+
+/// Like [`read_limited`]. `what` names the body in errors.
+pub(super) async fn read_named(body: Body, max_bytes: usize, what: &str) -> Result<Bytes, RequestError> {
     let read = Limited::new(body, max_bytes).collect();
     let Ok(read) = timeout(limits::BODY_IDLE_TIMEOUT, read).await else {
-        return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"));
+        return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, format!("timed out reading the {what}")));
     };
     read.map(http_body_util::Collected::to_bytes).map_err(|error| {
         if error.is::<LengthLimitError>() {
-            let why = format!("the request body exceeds the limit of {max_bytes} bytes");
+            let why = format!("the {what} exceeds the limit of {max_bytes} bytes");
             RequestError::new(StatusCode::PAYLOAD_TOO_LARGE, why)
         } else {
-            RequestError::bad_request("the request body is incomplete")
+            RequestError::bad_request(format!("the {what} is incomplete"))
         }
     })
 }

@@ -4,12 +4,11 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use millpond_core::id::ShardId;
 use millpond_core::limits;
 use millpond_core::query::QueryError;
-use tokio::time::timeout;
 
+use super::body::read_named;
 use crate::http::error::RequestError;
 
 /// Decoded parameter names and values, in request order.
@@ -99,18 +98,7 @@ async fn read_form(headers: &HeaderMap, body: Body) -> Result<Bytes, RequestErro
         let why = "send query parameters in the URL or as application/x-www-form-urlencoded";
         return Err(RequestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
     }
-    let read = Limited::new(body, limits::FORM_BYTES_MAX).collect();
-    let Ok(read) = timeout(limits::BODY_IDLE_TIMEOUT, read).await else {
-        return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the form"));
-    };
-    read.map(http_body_util::Collected::to_bytes).map_err(|error| {
-        if error.is::<LengthLimitError>() {
-            let why = format!("the form exceeds the limit of {} bytes", limits::FORM_BYTES_MAX);
-            RequestError::new(StatusCode::PAYLOAD_TOO_LARGE, why)
-        } else {
-            RequestError::bad_request("the form is incomplete")
-        }
-    })
+    read_named(body, limits::FORM_BYTES_MAX, "form").await
 }
 
 /// Percent-decodes a path segment, in which `+` is not a space.
