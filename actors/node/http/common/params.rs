@@ -7,6 +7,7 @@ use bytes::Bytes;
 use millpond_core::id::ShardId;
 use millpond_core::limits;
 use millpond_core::query::QueryError;
+use percent_encoding::percent_decode_str;
 
 use super::body::read_named;
 use crate::http::error::RequestError;
@@ -103,32 +104,18 @@ async fn read_form(headers: &HeaderMap, body: Body) -> Result<Bytes, RequestErro
 
 /// Percent-decodes a path segment, in which `+` is not a space.
 pub fn decode_segment(text: &str) -> Result<String, RequestError> {
-    decode(&text.replace('+', "%2B"))
+    let has_digits = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    // `percent_decode_str` would keep a malformed escape as it is.
+    if !text.split('%').skip(1).all(has_digits) {
+        return Err(RequestError::bad_request("a parameter has a % without two hexadecimal digits after it"));
+    }
+    String::from_utf8(percent_decode_str(text).collect())
+        .map_err(|_| RequestError::bad_request("a parameter is not UTF-8"))
 }
 
 /// Percent-decodes a form value, in which `+` is a space.
 fn decode(text: &str) -> Result<String, RequestError> {
-    let digit = |byte: Option<&u8>| byte.and_then(|byte| char::from(*byte).to_digit(16));
-    let bytes = text.as_bytes();
-    let mut decoded = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while let Some(byte) = bytes.get(at) {
-        match byte {
-            b'+' => decoded.push(b' '),
-            b'%' => {
-                let (Some(high), Some(low)) = (digit(bytes.get(at + 1)), digit(bytes.get(at + 2))) else {
-                    return Err(RequestError::bad_request(
-                        "a parameter has a % without two hexadecimal digits after it",
-                    ));
-                };
-                decoded.push(u8::try_from(high * 16 + low).expect("two hexadecimal digits"));
-                at += 2;
-            }
-            byte => decoded.push(*byte),
-        }
-        at += 1;
-    }
-    String::from_utf8(decoded).map_err(|_| RequestError::bad_request("a parameter is not UTF-8"))
+    decode_segment(&text.replace('+', " "))
 }
 
 /// Parses a shard number and checks that it is less than `shards`.
