@@ -125,11 +125,7 @@ impl<S: Stream<Item = Result<Message, axum::Error>> + Sink<Message, Error = axum
 const REASON_BYTES_MAX: usize = 123;
 
 async fn close(mut socket: impl WebSocketIo, code: u16, why: &str) {
-    let mut end = why.len().min(REASON_BYTES_MAX);
-    while !why.is_char_boundary(end) {
-        end -= 1;
-    }
-    let frame = CloseFrame { code, reason: why[..end].into() };
+    let frame = CloseFrame { code, reason: why[..why.floor_char_boundary(REASON_BYTES_MAX)].into() };
     // Best effort: a slow client may not accept this frame either.
     let _ = timeout(Duration::from_secs(1), socket.send(Message::Close(Some(frame)))).await;
 }
