@@ -42,9 +42,9 @@ const WEBSOCKET_ORIGIN: &str = "x-millpond-websocket-origin";
 
 /// The CORS and CSRF policy for one class of routes: which web origins may use them.
 #[derive(Debug)]
-pub(super) struct OriginPolicy {
-    class: RouteTrafficKind,
-    config: watch::Receiver<Arc<Config>>,
+pub(super) struct OriginPolicy<'c> {
+    pub(super) class: RouteTrafficKind,
+    pub(super) config: &'c watch::Receiver<Arc<Config>>,
 }
 
 /// The source of a request, judging by its `Origin` header.
@@ -60,11 +60,7 @@ enum RequestSource {
     Foreign,
 }
 
-impl OriginPolicy {
-    pub(super) fn new(class: RouteTrafficKind, config: watch::Receiver<Arc<Config>>) -> Self {
-        Self { class, config }
-    }
-
+impl OriginPolicy<'_> {
     /// Rejects a request that its origin may not make, and otherwise calls `serve`. Handles preflights and adds CORS headers for allowed
     /// origins.
     pub(super) async fn guard<F: Future<Output = Response>>(

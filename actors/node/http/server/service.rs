@@ -14,7 +14,9 @@ use futures_util::future::BoxFuture;
 use millpond_client::ErrorCode;
 use millpond_core::access::{AccessError, Principal};
 use millpond_core::class::ErrorClass;
+use millpond_core::config::Config;
 use millpond_core::limits;
+use tokio::sync::watch;
 use tower::{ServiceExt as _, service_fn};
 use tower_http::compression::predicate::SizeAbove;
 use tower_http::compression::{Compression, CompressionLevel};
@@ -52,9 +54,7 @@ pub struct HttpService {
 struct ServiceState {
     routes: Routes,
     hosts: AllowedHosts,
-    ingest_origins: OriginPolicy,
-    query_origins: OriginPolicy,
-    admin_origins: OriginPolicy,
+    config: watch::Receiver<Arc<Config>>,
     authenticator: Arc<Authenticator>,
     audit: AuditHandle,
     metrics: Arc<ListenerMetrics>,
@@ -72,9 +72,7 @@ impl HttpService {
         let shared = ServiceState {
             routes,
             hosts: AllowedHosts::new(context),
-            ingest_origins: OriginPolicy::new(RouteTrafficKind::Ingest, context.config.subscribe()),
-            query_origins: OriginPolicy::new(RouteTrafficKind::Query, context.config.subscribe()),
-            admin_origins: OriginPolicy::new(RouteTrafficKind::Admin, context.config.subscribe()),
+            config: context.config.subscribe(),
             authenticator: Arc::new(authenticator),
             audit,
             metrics: context.metrics.of(),
@@ -192,11 +190,7 @@ impl HttpService {
 
     /// Applies the origin policy of a route and runs its handler.
     async fn dispatch(&self, route: RouteMatch<'_>, request: Request, principal: Arc<Principal>) -> Response {
-        let origins = match route.class() {
-            RouteTrafficKind::Ingest => &self.shared.ingest_origins,
-            RouteTrafficKind::Query => &self.shared.query_origins,
-            RouteTrafficKind::Admin => &self.shared.admin_origins,
-        };
+        let origins = OriginPolicy { class: route.class(), config: &self.shared.config };
         origins.guard(request, |request| route.serve(request, principal)).await
     }
 
