@@ -31,7 +31,7 @@ pub enum CertificatesMessage {
 #[derive(Debug)]
 pub struct CertificateWatcher;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct CertificatesArguments {
     /// The configuration to reload.
     pub tls: NodeTlsContext,
