@@ -160,11 +160,6 @@ impl SharedQueryScheduler {
         let pool = core.limits().bytes - core.limits().query_bytes_max();
         usize::try_from((pool / 2).saturating_sub(core.held())).unwrap_or(usize::MAX)
     }
-
-    /// Returns true if any query is waiting for memory.
-    pub(super) fn has_memory_waiters(&self) -> bool {
-        self.state().core.has_memory_waiters()
-    }
 }
 
 /// A query's handle to the scheduler, which tracks its CPU time and memory. Cheap to clone.
@@ -269,7 +264,7 @@ impl QueryHandle {
 
     /// Returns true if any query is waiting for memory.
     pub(super) fn has_memory_waiters(&self) -> bool {
-        self.0.scheduler.has_memory_waiters()
+        self.0.scheduler.state().core.has_memory_waiters()
     }
 
     /// Reserves memory for the query without checking limits.
