@@ -10,7 +10,6 @@ use millpond_core::id::{NodeId, ShardId};
 use millpond_core::storage::snapshot_transfer::{self, FileChecksum, SnapshotDescription};
 use millpond_core::transfer::wire::{ManifestRequest, SnapshotChunkRequest, SnapshotManifest, TransferRefusal};
 use millpond_core::transfer::{LeasePurpose, TransferError};
-use tokio::sync::oneshot;
 
 use crate::context::NodeContext;
 use crate::peers::links::{RpcFault, RpcFaultCode, RpcResponder};
@@ -75,11 +74,9 @@ pub async fn load_manifest_page(
     from: NodeId,
     request: ManifestRequest,
 ) -> Result<SnapshotManifest, TransferRefusal> {
-    let ((reply, page), here) = (oneshot::channel(), context.clone());
-    // If this job panics, `reply` is dropped, and awaiting `page` returns an error.
-    let work = move || drop(reply.send(manifest_page(&here, from, &request)));
-    context.env.blocking.run(ThreadPoolKind::Files, Box::new(work));
-    page.await.map_err(|_| TransferRefusal::Failed("reading the newest snapshot panicked".to_owned()))?
+    let here = context.clone();
+    let page = context.env.compute(ThreadPoolKind::Files, move || manifest_page(&here, from, &request)).await;
+    page.ok_or_else(|| TransferRefusal::Failed("reading the newest snapshot panicked".to_owned()))?
 }
 
 /// Returns a page of the manifest of a group's newest snapshot, with a lease for node `from` if it asks for one. Blocking.
