@@ -12,7 +12,7 @@ use millpond_core::storage::snapshot;
 use super::restore::RestoredSnapshot;
 use super::{ApplyResult, StateMachineError};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct MetadataStateMachine {
     cluster: Arc<ClusterState>,
     pub(super) applied: RaftPosition,
@@ -29,15 +29,7 @@ impl MetadataStateMachine {
             tracing::warn!(name: "snapshot_corrupt", index = index.0, %error, "skipping a corrupt snapshot of the metadata group");
         }
         let Some(stored) = latest.newest else {
-            return Ok((
-                Self {
-                    cluster: Arc::default(),
-                    applied: RaftPosition::default(),
-                    sealed: RaftIndex(0),
-                    newer_snapshot_corrupt,
-                },
-                None,
-            ));
+            return Ok((Self { newer_snapshot_corrupt, ..Self::default() }, None));
         };
         let origin = RestoredSnapshot::new(stored.position, &stored.conf)?;
         let (cluster, index) = (Arc::new(ClusterState::decode(&stored.state)?), stored.position.index);
