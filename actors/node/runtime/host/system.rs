@@ -3,8 +3,7 @@
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
-use std::sync::mpsc;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, mpsc};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use millpond_core::id::NodeId;
@@ -48,7 +47,7 @@ impl RandomSource for SystemRandom {
 /// compaction. Queries are limited by the query scheduler instead of a pool.
 #[derive(Debug)]
 pub struct SystemThreads {
-    wal: Mutex<mpsc::Sender<Box<dyn FnOnce() + Send>>>,
+    wal: mpsc::Sender<Box<dyn FnOnce() + Send>>,
     count: usize,
     pools: WorkerPoolSemaphores,
     background: Arc<BackgroundScheduler>,
@@ -71,7 +70,7 @@ impl SystemThreads {
     /// Starts the WAL thread and creates the worker pools. Each pool runs one job per CPU core at a time, except compaction, which runs
     /// one.
     pub fn start() -> std::io::Result<Self> {
-        let (log, jobs) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
+        let (wal, jobs) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
         std::thread::Builder::new().name("log".to_owned()).spawn(move || {
             let _guard = WalThreadGuard;
             jobs.iter().for_each(|job| job());
@@ -81,7 +80,7 @@ impl SystemThreads {
         let compaction = Arc::new(Semaphore::new(1));
         let pools = WorkerPoolSemaphores { work: pool(), seal: pool(), compaction, snapshot: pool(), files: pool() };
         let background = Arc::new(BackgroundScheduler::start()?);
-        Ok(Self { wal: Mutex::new(log), count, pools, background, runtime: tokio::runtime::Handle::current() })
+        Ok(Self { wal, count, pools, background, runtime: tokio::runtime::Handle::current() })
     }
 
     fn run_in(&self, pool: &Arc<Semaphore>, work: Box<dyn FnOnce() + Send>) {
@@ -154,9 +153,8 @@ impl BlockingExecutor for SystemThreads {
     fn run(&self, kind: ThreadPoolKind, work: Box<dyn FnOnce() + Send>) {
         match kind {
             ThreadPoolKind::Wal => {
-                let log = self.wal.lock().expect("sending does not panic");
                 // The channel closes only if the WAL thread panicked, which exits the process.
-                let _ = log.send(work);
+                let _ = self.wal.send(work);
             }
             ThreadPoolKind::Work => self.run_in(&self.pools.work, work),
             ThreadPoolKind::Query | ThreadPoolKind::Control => {
