@@ -61,7 +61,7 @@ impl SealResultCache {
     /// Returns the segment with this first and last offset, if it has been written.
     pub fn segment(&self, offsets: (Offset, Offset)) -> Option<Arc<Segment>> {
         let mut written = self.head.get().and_then(WrittenSegments::head).into_iter().chain(self.compacted.get());
-        written.find(|segment| (segment.meta().from, segment.meta().to) == offsets).cloned()
+        written.find(|segment| segment.meta().offsets() == offsets).cloned()
     }
 }
 
@@ -192,9 +192,8 @@ impl SealerArguments {
         // The inputs are deleted soon, while queries may still have to read them.
         let segments = &segments.iter().map(|segment| segment.pin()).collect::<Result<Vec<_>, _>>()?;
         let all = SegmentMeta::joined(segments.iter().map(|segment| segment.meta()));
-        let adopted = all
-            .zip(fetched)
-            .and_then(|(all, fetched)| self.write_leader_segment((all.from, all.to), all.digest, fetched));
+        let adopted =
+            all.zip(fetched).and_then(|(all, fetched)| self.write_leader_segment(all.offsets(), all.digest, fetched));
         let format = block_format(self.context.state.cluster().version());
         let merged =
             adopted.map_or_else(|| state_machine::compact(&self.context.env.disk, shard, format, segments), Ok)?;

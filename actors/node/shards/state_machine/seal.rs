@@ -94,20 +94,18 @@ impl SealInput {
         members: &GroupMembership,
     ) -> Result<(), StateMachineError> {
         let conf = members.encode();
-        let shard = match self {
+        match self {
             Self::Shard(job) => {
                 let SegmentManifest { segments, mut bundles } = manifest;
                 bundles.retain(|bundle| bundle.span.to >= job.first_local());
                 snapshot::write(&**disk, &ShardSnapshot { bundles, ..job.snapshot(segments) }, &conf)?;
-                job.shard()
             }
             Self::Metadata { position, cluster } => {
                 let (position, state) = (*position, cluster.encode().into());
                 snapshot::write_metadata(&**disk, &StoredMetadataSnapshot { position, conf, state })?;
-                ShardId::METADATA
             }
-        };
-        Ok(snapshot::remove_older(&**disk, shard, self.through())?)
+        }
+        Ok(snapshot::remove_older(&**disk, self.shard(), self.through())?)
     }
 }
 
