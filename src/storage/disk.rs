@@ -65,7 +65,7 @@ pub(super) fn is_sync_due(offset: u64, len: usize) -> bool {
 }
 
 /// Removes a file if it exists.
-pub(super) fn remove_if_exists(disk: &dyn Disk, path: &str) -> io::Result<()> {
+pub fn remove_if_exists(disk: &dyn Disk, path: &str) -> io::Result<()> {
     match disk.remove(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         outcome => outcome,

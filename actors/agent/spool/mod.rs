@@ -257,7 +257,7 @@ impl Spool {
     }
 
     fn write_snapshot(&self, number: u64) -> io::Result<u64> {
-        remove(&*self.disk, NEW_FILE)?;
+        disk::remove_if_exists(&*self.disk, NEW_FILE)?;
         let file = self.disk.open(NEW_FILE, OpenMode::CreateNew)?;
         let positions = self.positions.iter().map(|(name, position)| (name, Some(position)));
         let (metadata, mut offset) = (frame::encode_metadata(&BatchInfo::default(), positions), 0);
@@ -339,7 +339,7 @@ impl Spool {
 
     fn remove_spent_files(&mut self) -> io::Result<()> {
         while self.has_snapshot && self.files.len() > 1 && self.files[0].next == self.files[0].end {
-            remove(&*self.disk, &path_of(self.files[0].number))?;
+            disk::remove_if_exists(&*self.disk, &path_of(self.files[0].number))?;
             self.disk.sync_dir(DIR)?;
             self.files.pop_front();
         }
@@ -350,11 +350,4 @@ impl Spool {
 fn open(disk: &dyn Disk, number: u64) -> io::Result<Arc<dyn DiskFile>> {
     let path = path_of(number);
     disk.open(&path, OpenMode::ReadWrite).map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}")))
-}
-
-fn remove(disk: &dyn Disk, path: &str) -> io::Result<()> {
-    match disk.remove(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
 }
