@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use millpond_base::entry::{HardState, RaftPosition};
-use millpond_base::id::{RaftIndex, Term};
+use millpond_base::id::RaftIndex;
 
 use super::format::{RaftLogId, WalRecord};
 use crate::error::StorageError;
@@ -13,7 +13,6 @@ use crate::error::StorageError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct EntryLocation {
     pub(super) generation: u64,
-    pub(super) term: Term,
     pub(super) offset: u32,
     /// The length of the whole record.
     pub(super) length: u32,

@@ -658,21 +658,14 @@ impl Wal {
             group.push_payload(payload);
         }
         if !matches!(item, WalRecord::Mark { .. }) {
-            self.pending.changes.push((owner, item, locate(position, length, chain, &item)));
+            self.pending.changes.push((owner, item, locate(position, length, chain)));
         }
     }
 }
 
-fn locate(position: WalPosition, length: u64, chain: u32, item: &WalRecord) -> EntryLocation {
+fn locate(position: WalPosition, length: u64, chain: u32) -> EntryLocation {
     let narrow = |number| u32::try_from(number).expect("a WAL file is smaller than 4 GiB");
-    let term = if let WalRecord::Entry { term, .. } = item { *term } else { Default::default() };
-    EntryLocation {
-        generation: position.generation,
-        term,
-        offset: narrow(position.offset),
-        length: narrow(length),
-        chain,
-    }
+    EntryLocation { generation: position.generation, offset: narrow(position.offset), length: narrow(length), chain }
 }
 
 fn record_bytes(item: &WalRecord, payload: &Bytes) -> u64 {

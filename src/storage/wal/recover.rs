@@ -200,7 +200,7 @@ impl WalReplay {
         while scanner.at() < end {
             let Some(found) = scanner.next()? else { break };
             let position = WalPosition { generation: header.generation, offset: found.offset };
-            self.apply(&found, locate(position, u64::from(found.length), found.chain, &found.item));
+            self.apply(&found, locate(position, u64::from(found.length), found.chain));
         }
         if scanner.at() == end {
             return Ok(());
@@ -280,7 +280,7 @@ impl WalReplay {
                 chain = encode(&mut records, slot, found.owner, &found.item, payload);
                 records.extend_from_slice(payload);
             }
-            self.apply(&found, locate(position, u64::from(found.length), continued, &found.item));
+            self.apply(&found, locate(position, u64::from(found.length), continued));
         }
         // The file was scanned once already, but a faulty disk may return different bytes the second time.
         if scanner.at() != tail.end {
