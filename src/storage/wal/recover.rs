@@ -238,7 +238,7 @@ impl WalReplay {
             previous: if replaced {
                 tail.header.previous
             } else {
-                WalPosition { offset: from, ..start_of(&tail.header) }
+                WalPosition { generation: tail.header.generation, offset: from }
             },
             durable: 0,
         };
@@ -293,10 +293,6 @@ impl WalReplay {
 
 fn bad_generations(file: &PreallocatedWalFile) -> StorageError {
     StorageError::Damaged { file: file.name.clone(), offset: 0, durable: RECORDS_AT, why: BAD_GENERATIONS }
-}
-
-fn start_of(header: &WalFileHeader) -> WalPosition {
-    WalPosition { generation: header.generation, offset: RECORDS_AT }
 }
 
 /// Syncs the records, and then the header that adds them to the WAL.
