@@ -314,9 +314,8 @@ fn reused_segments(
     incoming: &ReceivedSnapshot,
 ) -> Result<BTreeMap<(Offset, Offset), SegmentMeta>, SnapshotError> {
     let local = list_local(disk, incoming.shard)?;
-    let lengths: BTreeMap<_, _> = local.files.into_iter().collect();
     let is_reused = |meta: &SegmentMeta| {
-        !incoming.part_files.contains(&meta.name()) && lengths.get(&meta.name()) == Some(&meta.bytes)
+        !incoming.part_files.contains(&meta.name()) && local.files.get(&meta.name()) == Some(&meta.bytes)
     };
     // The bundler may then have put it in a new bundle. If that cannot be read, the scrubber corrects the entry.
     let new_bundles = local.bundles.iter().filter(|bundle| !incoming.kept_bundles.contains(bundle));
