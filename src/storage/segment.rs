@@ -449,17 +449,20 @@ impl Segment {
     }
 
     fn hash_file(&self) -> Result<u128, SegmentError> {
-        let mut hash = Xxh3::new();
-        let mut chunk = vec![0; READ_BYTES];
-        let mut at = 0;
-        while at < self.meta.bytes {
-            let len = chunk.len().min(usize::try_from(self.meta.bytes - at).unwrap_or(READ_BYTES));
-            self.read_at(at, &mut chunk[..len])?;
-            hash.update(&chunk[..len]);
-            at += len as u64;
-        }
-        Ok(hash.digest128())
+        hash_in_chunks(self.meta.bytes, |at, into| self.read_at(at, into))
     }
+}
+
+/// Returns the xxh3-128 of a file of `bytes` bytes. `read` fills a buffer from an offset.
+pub(crate) fn hash_in_chunks<E>(bytes: u64, read: impl Fn(u64, &mut [u8]) -> Result<(), E>) -> Result<u128, E> {
+    let mut hash = Xxh3::new();
+    let mut chunk = vec![0; bytes.min(READ_BYTES as u64) as usize];
+    for at in (0..bytes).step_by(READ_BYTES) {
+        let len = (bytes - at).min(READ_BYTES as u64) as usize;
+        read(at, &mut chunk[..len])?;
+        hash.update(&chunk[..len]);
+    }
+    Ok(hash.digest128())
 }
 
 #[cfg(test)]

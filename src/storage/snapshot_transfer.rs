@@ -21,18 +21,15 @@ use std::io;
 use bytes::Bytes;
 use millpond_base::entry::{BundleMeta, RaftPosition, SegmentMeta, ShardSnapshot, segment_offsets, spans};
 use millpond_base::id::{Offset, ShardId};
-use xxhash_rust::xxh3::Xxh3;
 
 use super::bundle;
 use super::disk::{Disk, DiskFile, OpenMode, is_sync_due, remove_if_exists, remove_unless_leased};
 use super::repair::REPAIR_SUFFIX;
-use super::segment::{SegmentError, shard_dir};
+use super::segment::{SegmentError, hash_in_chunks, shard_dir};
 use super::snapshot::{self, SnapshotError, failed};
 
 /// The suffix of a partially transferred file.
 pub const PART_SUFFIX: &str = ".part";
-
-const READ_BYTES: usize = 1 << 20;
 
 /// The position and files of the newest snapshot on the node that serves a transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -246,16 +243,8 @@ pub fn checksum_file(disk: &dyn Disk, shard: ShardId, name: &str) -> Result<Opti
         sync(disk, &*file, &path)?;
     }
     let bytes = file.len().map_err(failed("get the size of", &path))?;
-    let mut hash = Xxh3::new();
-    let mut chunk = vec![0; READ_BYTES.min(usize::try_from(bytes).unwrap_or(READ_BYTES))];
-    let mut at = 0;
-    while at < bytes {
-        let len = chunk.len().min(usize::try_from(bytes - at).unwrap_or(READ_BYTES));
-        file.read_at(at, &mut chunk[..len]).map_err(failed("read", &path))?;
-        hash.update(&chunk[..len]);
-        at += len as u64;
-    }
-    Ok(Some(FileChecksum { bytes, hash: hash.digest128() }))
+    let hash = hash_in_chunks(bytes, |at, into| file.read_at(at, into)).map_err(failed("read", &path))?;
+    Ok(Some(FileChecksum { bytes, hash }))
 }
 
 /// Durably installs a fully received snapshot and deletes the leftovers of other transfers. The caller needs exclusive access to the
