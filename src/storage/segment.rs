@@ -383,8 +383,7 @@ impl Segment {
     /// Panics if `block` is out of range.
     pub fn read(&self, block: usize) -> Result<Bytes, SegmentError> {
         let entry = &self.blocks[block];
-        let (file, position, range) =
-            (self.path.to_string(), entry.position, DamagedRecordRange::from_summary(&entry.summary));
+        let (file, position, range) = (self.path.to_string(), entry.position, self.range(block));
         let mut bytes = vec![0; entry.len as usize];
         match self.read_at(position, &mut bytes) {
             Ok(()) if xxh3_64(&bytes) == entry.sum || mutant!(DamageServed) => Ok(bytes.into()),
@@ -400,9 +399,9 @@ impl Segment {
     /// # Panics
     /// Panics if `block` is out of range.
     pub fn read_part(&self, block: usize, at: usize, into: &mut [u8]) -> Result<(), SegmentError> {
-        let BlockIndexEntry { position, len, summary, .. } = &self.blocks[block];
+        let BlockIndexEntry { position, len, .. } = &self.blocks[block];
         if at + into.len() > *len as usize {
-            let (file, range) = (self.path.to_string(), DamagedRecordRange::from_summary(summary));
+            let (file, range) = (self.path.to_string(), self.range(block));
             return Err(SegmentError::DamagedBlock { file, block, position: *position, range });
         }
         self.read_at(position + at as u64, into)
@@ -414,8 +413,7 @@ impl Segment {
             SegmentBody::Open(file) => file.read_at(at, into).map_err(failed(READ, &self.path)),
             SegmentBody::Tiered(_) => Err(failed(READ, &self.path)(io::ErrorKind::WouldBlock.into())),
             SegmentBody::Lost(why) => {
-                let range = DamagedRecordRange::from_summary(&self.blocks[0].summary);
-                Err(SegmentError::Lost { file: self.path.to_string(), why: Arc::clone(why), range })
+                Err(SegmentError::Lost { file: self.path.to_string(), why: Arc::clone(why), range: self.range(0) })
             }
         }
     }
