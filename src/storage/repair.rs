@@ -141,8 +141,7 @@ pub fn replacement_name(name: &str) -> String {
 pub fn remove_replacements(disk: &dyn Disk, shard: ShardId) -> Result<(), SnapshotError> {
     let (dir, end) = (shard_dir(shard), format!("{REPAIR_SUFFIX}{PART_SUFFIX}"));
     for name in disk.list(&dir).map_err(failed("list", &dir))?.iter().filter(|name| name.ends_with(&end)) {
-        let path = format!("{dir}/{name}");
-        remove_if_exists(disk, &path).map_err(failed("remove", &path))?;
+        remove_part(disk, shard, name)?;
     }
     Ok(())
 }

@@ -105,7 +105,7 @@ pub fn replacements(
     let (DamagedFile::Segment(own), Err(why)) = (wanted, &exact) else {
         return exact.map(|replacement| vec![replacement]);
     };
-    let theirs = || manifest.segments.iter().filter(|meta| meta.from <= own.to && own.from <= meta.to);
+    let theirs = || manifest.segments.iter().filter(|meta| meta.overlaps(own.offsets()));
     let all = SegmentMeta::joined(theirs());
     let holds_more = all.is_some_and(|all| {
         all.from <= own.from && own.to <= all.to && (all.offsets() != own.offsets() || all.digest == own.digest)
