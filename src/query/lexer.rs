@@ -239,49 +239,40 @@ impl LogQlLexer<'_> {
             match self.take().ok_or(ParseErrorKind::OpenString)? {
                 '"' => break,
                 '\n' => return Err(ParseErrorKind::OpenString),
-                '\\' => self.escape(&mut bytes)?,
+                '\\' if self.rest.is_empty() => return Err(ParseErrorKind::OpenString),
+                '\\' => escape(&mut std::iter::from_fn(|| self.take()), &mut bytes).ok_or(ParseErrorKind::Escape)?,
                 c => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
             }
         }
         // Lines and labels are UTF-8, so a string that is not valid UTF-8 could never match.
         String::from_utf8(bytes).map(LogQlToken::Text).map_err(|_| ParseErrorKind::Escape)
     }
+}
 
-    fn escape(&mut self, bytes: &mut Vec<u8>) -> Result<(), ParseErrorKind> {
-        let c = self.take().ok_or(ParseErrorKind::OpenString)?;
-        match c {
-            'a' => bytes.push(7),
-            'b' => bytes.push(8),
-            'f' => bytes.push(12),
-            'n' => bytes.push(b'\n'),
-            'r' => bytes.push(b'\r'),
-            't' => bytes.push(b'\t'),
-            'v' => bytes.push(11),
-            '\\' | '"' | '\'' => bytes.push(c as u8),
-            'x' => bytes.push(u8::try_from(self.digits(16, 2)?).map_err(|_| ParseErrorKind::Escape)?),
-            'u' | 'U' => {
-                let code = self.digits(16, if c == 'u' { 4 } else { 8 })?;
-                let c = char::from_u32(code).ok_or(ParseErrorKind::Escape)?;
-                bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
-            }
-            '0'..='7' => {
-                let high = c.to_digit(8).expect("matched an octal digit");
-                let code = high * 64 + self.digits(8, 2)?;
-                bytes.push(u8::try_from(code).map_err(|_| ParseErrorKind::Escape)?);
-            }
-            _ => return Err(ParseErrorKind::Escape),
+/// Decodes a Go escape sequence after its backslash.
+pub(super) fn escape(rest: &mut impl Iterator<Item = char>, bytes: &mut Vec<u8>) -> Option<()> {
+    let c = rest.next()?;
+    let mut digits = |radix: u32, count: usize, first: u32| {
+        (0..count).try_fold(first, |code, _| Some(code.checked_mul(radix)? + rest.next()?.to_digit(radix)?))
+    };
+    match c {
+        'a' => bytes.push(7),
+        'b' => bytes.push(8),
+        'f' => bytes.push(12),
+        'n' => bytes.push(b'\n'),
+        'r' => bytes.push(b'\r'),
+        't' => bytes.push(b'\t'),
+        'v' => bytes.push(11),
+        '\\' | '"' | '\'' => bytes.push(c as u8),
+        'x' => bytes.push(u8::try_from(digits(16, 2, 0)?).ok()?),
+        'u' | 'U' => {
+            let c = char::from_u32(digits(16, if c == 'u' { 4 } else { 8 }, 0)?)?;
+            bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
         }
-        Ok(())
+        '0'..='7' => bytes.push(u8::try_from(digits(8, 2, c.to_digit(8)?)?).ok()?),
+        _ => return None,
     }
-
-    fn digits(&mut self, radix: u32, count: usize) -> Result<u32, ParseErrorKind> {
-        let mut code = 0_u32;
-        for _ in 0..count {
-            let digit = self.take().and_then(|c| c.to_digit(radix)).ok_or(ParseErrorKind::Escape)?;
-            code = code.checked_mul(radix).and_then(|code| code.checked_add(digit)).ok_or(ParseErrorKind::Escape)?;
-        }
-        Ok(code)
-    }
+    Some(())
 }
 
 /// Multiplies a decimal number by `scale`, rounding down to whole bytes.

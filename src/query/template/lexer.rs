@@ -1,6 +1,7 @@
 //! The template lexer, which splits a template into literal text and the tokens between `{{` and `}}`.
 
 use super::error::{TemplateError, TemplateErrorKind};
+use crate::lexer::escape;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum TemplateToken {
@@ -217,30 +218,4 @@ impl<'a> TemplateLexer<'a> {
         }
         Ok(())
     }
-}
-
-/// Decodes a Go escape sequence after its backslash.
-fn escape(rest: &mut std::str::Chars<'_>, bytes: &mut Vec<u8>) -> Option<()> {
-    let c = rest.next()?;
-    let mut digits = |radix: u32, count: usize, first: u32| {
-        (0..count).try_fold(first, |code, _| Some(code.checked_mul(radix)? + rest.next()?.to_digit(radix)?))
-    };
-    match c {
-        'a' => bytes.push(7),
-        'b' => bytes.push(8),
-        'f' => bytes.push(12),
-        'n' => bytes.push(b'\n'),
-        'r' => bytes.push(b'\r'),
-        't' => bytes.push(b'\t'),
-        'v' => bytes.push(11),
-        '\\' | '"' | '\'' => bytes.push(c as u8),
-        'x' => bytes.push(u8::try_from(digits(16, 2, 0)?).ok()?),
-        'u' | 'U' => {
-            let c = char::from_u32(digits(16, if c == 'u' { 4 } else { 8 }, 0)?)?;
-            bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
-        }
-        '0'..='7' => bytes.push(u8::try_from(digits(8, 2, c.to_digit(8)?)?).ok()?),
-        _ => return None,
-    }
-    Some(())
 }
