@@ -5,9 +5,8 @@ use super::super::ast::{
     UnwrapClause, VectorMatching,
 };
 use super::super::error::{ParseErrorKind, QueryError};
-use super::super::filters;
 use super::super::lexer::{LogQlToken, TextPosition};
-use super::{LogQlParser, with_position};
+use super::LogQlParser;
 
 /// The argument of a range aggregation.
 struct LogRangeArgument {
@@ -239,10 +238,7 @@ impl LogQlParser {
         };
         let (to, replacement, from) = (text(self)?, text(self)?, text(self)?);
         self.symbol(",")?;
-        let position = self.position();
-        let regex = self.string()?;
-        self.count_regex(position)?;
-        filters::line_regex(&regex).map_err(|error| with_position(error, position))?;
+        let regex = self.regex(false)?;
         self.close()?;
         Ok(MetricExpr::LabelReplace { inner, to, replacement, from, regex })
     }
