@@ -65,17 +65,6 @@ pub(super) struct TemplateFunction {
     pub(super) run: for<'c, 'r> fn(&mut FunctionCall<'c, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind>,
 }
 
-impl TemplateFunction {
-    /// Describes the number of arguments for an error message.
-    pub(super) fn describe_arity(&self) -> String {
-        match (self.min_args, self.max_args) {
-            (min_args, usize::MAX) => format!("at least {min_args}"),
-            (min_args, max_args) if min_args == max_args => max_args.to_string(),
-            (min_args, max_args) => format!("{min_args} to {max_args}"),
-        }
-    }
-}
-
 /// Looks up a function by name.
 pub(super) fn lookup(name: &str) -> Option<&'static TemplateFunction> {
     FUNCTIONS.iter().find(|function| function.name == name)

@@ -508,7 +508,12 @@ impl TemplateParser {
     }
 
     fn call(&mut self, name: &str, at: usize, args: Vec<TemplateExpr>) -> Result<TemplateExpr, TemplateError> {
-        let fits = |name: &'static str, least: usize, most: usize, expected: String| {
+        let fits = |name: &'static str, least: usize, most: usize| {
+            let expected = match most {
+                usize::MAX => format!("at least {least}"),
+                _ if least == most => most.to_string(),
+                _ => format!("{least} to {most}"),
+            };
             let found = args.len();
             let cause = TemplateErrorKind::Arguments { name, expected, found };
             if (least..=most).contains(&found) { Ok(()) } else { Err(TemplateError { at, cause }) }
@@ -516,48 +521,48 @@ impl TemplateParser {
         let is_alert = self.dialect == TemplateDialect::Alert;
         let kind = match name {
             "match" if is_alert => {
-                fits("match", 2, 2, "2".into())?;
+                fits("match", 2, 2)?;
                 self.regex("match", TemplateRegexFunction::Match, args)?
             }
             "reReplaceAll" if is_alert => {
-                fits("reReplaceAll", 3, 3, "3".into())?;
+                fits("reReplaceAll", 3, 3)?;
                 let mut args = args;
                 args.swap(1, 2);
                 self.regex("reReplaceAll", TemplateRegexFunction::Replace, args)?
             }
             "externalURL" if is_alert => {
-                fits("externalURL", 0, 0, "0".into())?;
+                fits("externalURL", 0, 0)?;
                 TemplateExprKind::Variable(self.variable(name.to_owned(), at, false)?)
             }
             "query" | "graphLink" | "tableLink" | "__line__" | "__timestamp__" if is_alert => {
                 return Err(TemplateError { at, cause: TemplateErrorKind::NotInAlerts(name.to_owned()) });
             }
             "__line__" => {
-                fits("__line__", 0, 0, "0".into())?;
+                fits("__line__", 0, 0)?;
                 TemplateExprKind::Line
             }
             "__timestamp__" => {
-                fits("__timestamp__", 0, 0, "0".into())?;
+                fits("__timestamp__", 0, 0)?;
                 TemplateExprKind::Timestamp
             }
             "and" => {
-                fits("and", 1, usize::MAX, "at least 1".into())?;
+                fits("and", 1, usize::MAX)?;
                 TemplateExprKind::And(args)
             }
             "or" => {
-                fits("or", 1, usize::MAX, "at least 1".into())?;
+                fits("or", 1, usize::MAX)?;
                 TemplateExprKind::Or(args)
             }
             "count" => {
-                fits("count", 2, 2, "2".into())?;
+                fits("count", 2, 2)?;
                 self.regex("count", TemplateRegexFunction::Count, args)?
             }
             "regexReplaceAll" => {
-                fits("regexReplaceAll", 3, 3, "3".into())?;
+                fits("regexReplaceAll", 3, 3)?;
                 self.regex("regexReplaceAll", TemplateRegexFunction::Replace, args)?
             }
             "regexReplaceAllLiteral" => {
-                fits("regexReplaceAllLiteral", 3, 3, "3".into())?;
+                fits("regexReplaceAllLiteral", 3, 3)?;
                 self.regex("regexReplaceAllLiteral", TemplateRegexFunction::ReplaceLiteral, args)?
             }
             "now" => return Err(TemplateError { at, cause: TemplateErrorKind::Unsupported("now") }),
@@ -566,7 +571,7 @@ impl TemplateParser {
                 let function = functions::lookup(name).or_else(|| alert::lookup(name).filter(|_| is_alert));
                 let function = function
                     .ok_or_else(|| TemplateError { at, cause: TemplateErrorKind::Function(name.to_owned()) })?;
-                fits(function.name, function.min_args, function.max_args, function.describe_arity())?;
+                fits(function.name, function.min_args, function.max_args)?;
                 TemplateExprKind::Call(function, args)
             }
         };
