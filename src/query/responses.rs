@@ -81,22 +81,18 @@ impl QueryResult {
     pub fn into_writer(mut self, encoding: LabelEncoding, timings: QueryTimings) -> ResponseWriter {
         let end = self.trailer();
         let data = |items, end| ResponseWriter::new("{\"data\":[".to_owned(), items, format!("]{end}"));
-        match std::mem::replace(&mut self.data, ResultData::Texts(Vec::new())) {
+        let found = std::mem::replace(&mut self.data, ResultData::Texts(Vec::new()));
+        let list = |kind, returned, items| {
+            let (prefix, end) = self.result_envelope(kind, returned, encoding, timings);
+            ResponseWriter::new(prefix + "[", items, format!("]{end}"))
+        };
+        match found {
             ResultData::Texts(texts) => data(ResponseItems::Texts(texts.into_iter()), end),
             ResultData::Series(series) => data(ResponseItems::Sets(series.into_iter()), end),
             ResultData::Overview(overviewed) => ResponseWriter::from_text(self.overview(&overviewed)),
-            ResultData::Records(records) => {
-                let (prefix, end) = self.result_envelope("streams", records.len(), encoding, timings);
-                ResponseWriter::new(prefix + "[", ResponseItems::records(records, encoding), format!("]{end}"))
-            }
-            ResultData::Matrix(points, series) => {
-                let (prefix, end) = self.result_envelope("matrix", 0, encoding, timings);
-                ResponseWriter::new(prefix + "[", ResponseItems::Matrix(points, series.into_iter()), format!("]{end}"))
-            }
-            ResultData::Vector(time, values) => {
-                let (prefix, end) = self.result_envelope("vector", 0, encoding, timings);
-                ResponseWriter::new(prefix + "[", ResponseItems::Vector(time, values.into_iter()), format!("]{end}"))
-            }
+            ResultData::Records(records) => list("streams", records.len(), ResponseItems::records(records, encoding)),
+            ResultData::Matrix(points, series) => list("matrix", 0, ResponseItems::Matrix(points, series.into_iter())),
+            ResultData::Vector(time, values) => list("vector", 0, ResponseItems::Vector(time, values.into_iter())),
             ResultData::Scalar(time, value) => {
                 let (prefix, end) = self.result_envelope("scalar", 0, encoding, timings);
                 ResponseWriter::from_text(prefix + &text(&SampleJson(time, value)) + &end)
