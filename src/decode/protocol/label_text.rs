@@ -3,24 +3,16 @@
 //! This module only parses. Limits and duplicates are checked elsewhere.
 
 use std::borrow::Cow;
-use std::fmt;
 
 /// A syntax error in a label string.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("labels at column {}: expected {expected}", .at + 1)]
 pub struct LabelTextError {
     /// The zero-based byte offset of the syntax error in the label string.
     pub at: usize,
     /// A description of the expected token.
     pub expected: &'static str,
 }
-
-impl fmt::Display for LabelTextError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "labels at column {}: expected {}", self.at + 1, self.expected)
-    }
-}
-
-impl std::error::Error for LabelTextError {}
 
 /// Parses a label string into its pairs, in order. A trailing comma is allowed, as in Loki.
 pub fn parse_labels(text: &str) -> Result<Vec<(&str, Cow<'_, str>)>, LabelTextError> {
