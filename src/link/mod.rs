@@ -658,8 +658,7 @@ fn truncate_reason(mut reason: String) -> String {
     if reason.is_empty() {
         return "no reason given".to_owned();
     }
-    let whole = (0..=reason.len().min(REFUSAL_BYTES_MAX)).rev().find(|at| reason.is_char_boundary(*at));
-    reason.truncate(whole.unwrap_or(0));
+    reason.truncate(reason.floor_char_boundary(REFUSAL_BYTES_MAX));
     reason
 }
 
