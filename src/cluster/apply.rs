@@ -313,11 +313,10 @@ impl ClusterState {
             return Err(ClusterCommandError::InvalidZone { bytes: member.zone.len() });
         }
         self.require_unused_data_dir(member.store)?;
-        let present = self.members.iter().filter(|(_, other)| other.state != MemberState::Removed);
-        if let Some((node, _)) = present.clone().find(|(_, other)| other.address == member.address) {
+        if let Some((node, _)) = self.current_members().find(|(_, other)| other.address == member.address) {
             return Err(ClusterCommandError::AddressTaken { node: *node });
         }
-        let (nodes, ever) = (present.count(), self.members.len());
+        let (nodes, ever) = (self.current_members().count(), self.members.len());
         if nodes >= limits::NODES_MAX || ever >= limits::NODES_EVER_MAX {
             return Err(ClusterCommandError::TooManyNodes { nodes, ever });
         }

@@ -153,8 +153,7 @@ impl ClusterState {
     /// Returns the membership that peers are validated against, or `None` before the cluster is formed.
     pub fn membership(&self) -> Option<Membership> {
         self.identity?;
-        let present = self.members.iter().filter(|(_, member)| member.state != MemberState::Removed);
-        let enrolled = present.filter_map(|(node, member)| {
+        let enrolled = self.current_members().filter_map(|(node, member)| {
             // If a node's voter was lost with its data directory, its current replica is the learner that was created for the new
             // directory.
             let replica = self.observers.get(node).or_else(|| self.metadata.replicas.get(node))?;

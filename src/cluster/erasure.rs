@@ -10,7 +10,6 @@
 use std::collections::BTreeMap;
 
 use millpond_base::id::{BootId, NodeId, RaftIndex, ShardId};
-use millpond_placement::MemberState;
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
@@ -84,7 +83,7 @@ impl ErasureProgress {
 impl ClusterState {
     /// Returns the nodes that may have data.
     pub fn current_nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.members.iter().filter(|(_, member)| member.state != MemberState::Removed).map(|(node, _)| *node)
+        self.current_members().map(|(node, _)| *node)
     }
 
     /// Counts the nodes that have reported and know of `version`.

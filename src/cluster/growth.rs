@@ -51,7 +51,7 @@ impl ClusterState {
         self.members.get(&node).is_some_and(|member| member.store == data_dir)
     }
 
-    fn current_members(&self) -> impl Iterator<Item = (&NodeId, &ClusterMember)> {
+    pub(super) fn current_members(&self) -> impl Iterator<Item = (&NodeId, &ClusterMember)> {
         self.members.iter().filter(|(_, member)| member.state != MemberState::Removed)
     }
 

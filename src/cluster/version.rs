@@ -22,7 +22,6 @@ use std::collections::BTreeMap;
 
 use millpond_base::id::{ClusterVersion, NodeId};
 use millpond_base::mutant;
-use millpond_placement::MemberState;
 
 use super::{ClusterState, FormationRecord};
 
@@ -57,9 +56,9 @@ impl ClusterState {
     /// Returns the upgrade progress, given the newest version that each connected node supports.
     pub fn upgrade_status(&self, supported: &BTreeMap<NodeId, ClusterVersion>) -> UpgradeStatus {
         let (cluster_version, newest) = (self.level, ClusterVersion::NEWEST);
-        let members = self.members.iter().filter(|(_, member)| member.state != MemberState::Removed);
-        let waits = members
-            .map(|(node, _)| (*node, supported.get(node).copied()))
+        let waits = self
+            .current_nodes()
+            .map(|node| (node, supported.get(&node).copied()))
             .filter(|_| cluster_version < newest && !mutant!(UpgradeUnawaited))
             .filter(|(_, understands)| understands.is_none_or(|understands| understands < newest));
         UpgradeStatus { version: cluster_version, newest, blocking_nodes: waits.collect() }
