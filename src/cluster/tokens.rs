@@ -5,9 +5,8 @@ use millpond_base::id::ClusterVersion;
 use millpond_base::limits;
 use millpond_base::mutant;
 
+use super::apply::CommandResult;
 use super::{ClusterCommand, ClusterCommandError, ClusterCommandOutcome, ClusterState};
-
-type CommandResult = Result<ClusterCommandOutcome, ClusterCommandError>;
 
 /// Returns whether a token has a name and a role and is within the size limits.
 fn is_valid_token(Token { name, grant, .. }: &Token) -> bool {
