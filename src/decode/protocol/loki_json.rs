@@ -14,14 +14,12 @@ use std::borrow::Cow;
 use std::fmt;
 
 use bytes::Bytes;
-use millpond_base::label::Labels;
 use millpond_base::limits::METADATA_FIELDS_MAX;
 use millpond_base::record::{Record, SharedText};
 use millpond_base::time::parse_rfc3339;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use super::label_text::parse_labels;
 use super::validate::{self, MetadataBuilder, RecordValidator, SentTimestamp};
 use super::{BodyPosition, DecodedRequest, ProtocolError, RejectionReason, TimestampBounds};
 use crate::json::sanitized;
@@ -193,7 +191,7 @@ impl<'de> Visitor<'de> for StreamVisitor<'_, '_> {
                 }
                 "labels" => {
                     if let Some(BorrowedJsonKey(text)) = fields.next_value()? {
-                        labels = labels_of_text(&text);
+                        labels = validate::labels_of_text(&text);
                     }
                 }
                 name @ ("values" | "entries") => {
@@ -210,11 +208,6 @@ impl<'de> Visitor<'de> for StreamVisitor<'_, '_> {
         decoder.validator.finish_stream(stream, labels, records.accepted);
         Ok(())
     }
-}
-
-fn labels_of_text(text: &str) -> Result<Labels, (RejectionReason, Option<usize>)> {
-    let pairs = parse_labels(text).map_err(|error| (RejectionReason::InvalidLabels, Some(error.at + 1)))?;
-    validate::labels(&pairs).map_err(|reason| (reason, None))
 }
 
 /// The records decoded so far from the current stream of a Loki push.

@@ -13,12 +13,10 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use millpond_base::label::Labels;
 use millpond_base::limits::REQUEST_RECORDS_MAX;
 use millpond_base::record::{Record, SharedText};
 use millpond_base::time::to_nanos;
 
-use super::label_text::parse_labels;
 use super::validate::{self, MetadataBuilder, RecordValidator, SentTimestamp};
 use super::wire::{ProtobufFields, bytes, number};
 use super::{BodyPosition, DecodedRequest, ProtocolError, RejectionReason};
@@ -53,15 +51,11 @@ fn stream(validator: &mut RecordValidator<'_>, body: &Bytes, message: Range<usiz
             records.extend(entry(validator, body, bytes(value, &message)?, at)?);
         }
     }
-    validator.finish_stream(stream, labels(validate::text(body, text).as_str()), records);
-    Ok(())
-}
-
-fn labels(text: &str) -> Result<Labels, (RejectionReason, Option<usize>)> {
+    let text = validate::text(body, text);
     // A client may omit the labels field entirely.
-    let text = if text.is_empty() { "{}" } else { text };
-    let pairs = parse_labels(text).map_err(|error| (RejectionReason::InvalidLabels, Some(error.at + 1)))?;
-    validate::labels(&pairs).map_err(|reason| (reason, None))
+    let labels = validate::labels_of_text(if text.is_empty() { "{}" } else { text.as_str() });
+    validator.finish_stream(stream, labels, records);
+    Ok(())
 }
 
 fn entry(

@@ -13,6 +13,7 @@ use millpond_base::record::{Record, SharedText, StreamRecords};
 use millpond_base::time::{ParsedTime, nanos, to_rfc3339};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::label_text::parse_labels;
 use super::{
     BodyPosition, DECODING_VERSION, DecodedRequest, ProtocolError, RecordRejection, RejectionReason, TimestampBounds,
 };
@@ -362,6 +363,12 @@ pub(super) fn labels<N: AsRef<str>, V: AsRef<str>>(pairs: &[(N, V)]) -> Result<L
     }
     let added = [(SERVICE_NAME, service_of_labels(present()))];
     Ok(Labels::new(present().chain(added)))
+}
+
+/// Parses and validates a label string. A syntax error comes with its column.
+pub(super) fn labels_of_text(text: &str) -> Result<Labels, (RejectionReason, Option<usize>)> {
+    let pairs = parse_labels(text).map_err(|error| (RejectionReason::InvalidLabels, Some(error.at + 1)))?;
+    labels(&pairs).map_err(|reason| (reason, None))
 }
 
 /// Converts part of a body to text, replacing invalid UTF-8 with U+FFFD.
