@@ -75,8 +75,8 @@ impl PushDecoder<'_> {
 
 /// Implements `DeserializeSeed` for a visitor by calling the given `Deserializer` method.
 macro_rules! seed {
-    ($name:ident, $value:ty, $method:ident) => {
-        impl<'de> DeserializeSeed<'de> for $name<'_, '_> {
+    ($visitor:ty, $value:ty, $method:ident) => {
+        impl<'de> DeserializeSeed<'de> for $visitor {
             type Value = $value;
 
             fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<$value, D::Error> {
@@ -116,7 +116,7 @@ impl<'de, S: DeserializeSeed<'de>> Visitor<'de> for NullableSeed<S> {
 /// A serde visitor for the top-level object of a Loki JSON push.
 struct PushVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
 
-seed!(PushVisitor, (), deserialize_map);
+seed!(PushVisitor<'_, '_>, (), deserialize_map);
 
 impl<'de> Visitor<'de> for PushVisitor<'_, '_> {
     type Value = ();
@@ -144,7 +144,7 @@ struct BorrowedJsonKey<'a>(#[serde(borrow)] Cow<'a, str>);
 
 struct StreamsVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
 
-seed!(StreamsVisitor, (), deserialize_seq);
+seed!(StreamsVisitor<'_, '_>, (), deserialize_seq);
 
 impl<'de> Visitor<'de> for StreamsVisitor<'_, '_> {
     type Value = ();
@@ -167,7 +167,7 @@ impl<'de> Visitor<'de> for StreamsVisitor<'_, '_> {
 
 struct StreamVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
 
-seed!(StreamVisitor, (), deserialize_map);
+seed!(StreamVisitor<'_, '_>, (), deserialize_map);
 
 impl<'de> Visitor<'de> for StreamVisitor<'_, '_> {
     type Value = ();
@@ -224,13 +224,7 @@ struct EntriesVisitor<'r, 'a, 's> {
     tuples: bool,
 }
 
-impl<'de> DeserializeSeed<'de> for EntriesVisitor<'_, '_, '_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
-        deserializer.deserialize_seq(self)
-    }
-}
+seed!(EntriesVisitor<'_, '_, '_>, (), deserialize_seq);
 
 impl<'de> Visitor<'de> for EntriesVisitor<'_, '_, '_> {
     type Value = ();
@@ -262,7 +256,7 @@ type ParsedEntry = (SentTimestamp, SharedText, MetadataBuilder);
 /// A serde visitor for a Loki entry `["<ns>", "line"]`, with an optional metadata object as the third item.
 struct LokiEntryTupleVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
 
-seed!(LokiEntryTupleVisitor, ParsedEntry, deserialize_seq);
+seed!(LokiEntryTupleVisitor<'_, '_>, ParsedEntry, deserialize_seq);
 
 impl<'de> Visitor<'de> for LokiEntryTupleVisitor<'_, '_> {
     type Value = ParsedEntry;
@@ -287,13 +281,7 @@ impl<'de> Visitor<'de> for LokiEntryTupleVisitor<'_, '_> {
 /// Visits a string of integer nanoseconds. Any other scalar rejects only its own record.
 struct NanosTimestampVisitor;
 
-impl<'de> DeserializeSeed<'de> for NanosTimestampVisitor {
-    type Value = SentTimestamp;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<SentTimestamp, D::Error> {
-        deserializer.deserialize_any(self)
-    }
-}
+seed!(NanosTimestampVisitor, SentTimestamp, deserialize_any);
 
 impl Visitor<'_> for NanosTimestampVisitor {
     type Value = SentTimestamp;
@@ -335,13 +323,7 @@ struct FieldsVisitor<'a> {
     depth: usize,
 }
 
-impl<'de> DeserializeSeed<'de> for FieldsVisitor<'_> {
-    type Value = Vec<(SharedText, SharedText)>;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
-        deserializer.deserialize_any(self)
-    }
-}
+seed!(FieldsVisitor<'_>, Vec<(SharedText, SharedText)>, deserialize_any);
 
 impl<'de> Visitor<'de> for FieldsVisitor<'_> {
     type Value = Vec<(SharedText, SharedText)>;
@@ -373,7 +355,7 @@ impl<'de> Visitor<'de> for FieldsVisitor<'_> {
 /// Visits `{"ts": "<RFC 3339>", "line": "line"}`.
 struct EntryVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
 
-seed!(EntryVisitor, ParsedEntry, deserialize_map);
+seed!(EntryVisitor<'_, '_>, ParsedEntry, deserialize_map);
 
 impl<'de> Visitor<'de> for EntryVisitor<'_, '_> {
     type Value = ParsedEntry;
