@@ -19,6 +19,11 @@ pub(crate) use self::sanitize::{quote_non_finite, sanitized};
 use millpond_base::limits::JSON_DEPTH_MAX;
 use millpond_base::record::SharedText;
 
+/// A JSON string that is borrowed from the body if possible. The wrapper is needed because serde borrows a `Cow` only if it is a direct
+/// field.
+#[derive(Deserialize)]
+pub(crate) struct BorrowedJsonString<'j>(#[serde(borrow)] pub(crate) Cow<'j, str>);
+
 /// Deserializes a string, borrowing from the body if it has no escapes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BorrowedTextSeed<'a> {

@@ -10,20 +10,18 @@
 //! text is expected, and invalid Unicode becomes U+FFFD. Go clients write `null` for an empty list, so `null` in place of a list, stream or
 //! entry is skipped.
 
-use std::borrow::Cow;
 use std::fmt;
 
 use bytes::Bytes;
 use millpond_base::limits::METADATA_FIELDS_MAX;
 use millpond_base::record::{Record, SharedText};
 use millpond_base::time::parse_rfc3339;
-use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
 use super::validate::{self, MetadataBuilder, RecordValidator, SentTimestamp};
 use super::{BodyPosition, DecodedRequest, ProtocolError, RejectionReason, TimestampBounds};
 use crate::json::sanitized;
-use crate::json::{BorrowedTextSeed, JsonTextSeed, SkipValue};
+use crate::json::{BorrowedJsonString, BorrowedTextSeed, JsonTextSeed, SkipValue};
 
 pub(super) fn decode(
     body: &Bytes,
@@ -127,7 +125,7 @@ impl<'de> Visitor<'de> for PushVisitor<'_, '_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
         let mut has_streams = false;
-        while let Some(name) = fields.next_key::<BorrowedJsonKey<'_>>()? {
+        while let Some(name) = fields.next_key::<BorrowedJsonString<'_>>()? {
             if name.0 == "streams" {
                 has_streams = true;
                 fields.next_value_seed(NullableSeed(StreamsVisitor(self.0)))?;
@@ -138,9 +136,6 @@ impl<'de> Visitor<'de> for PushVisitor<'_, '_> {
         if has_streams { Ok(()) } else { Err(Error::missing_field("streams")) }
     }
 }
-
-#[derive(Deserialize)]
-struct BorrowedJsonKey<'a>(#[serde(borrow)] Cow<'a, str>);
 
 struct StreamsVisitor<'r, 'a>(&'r mut PushDecoder<'a>);
 
@@ -183,14 +178,14 @@ impl<'de> Visitor<'de> for StreamVisitor<'_, '_> {
         let (mut labels, mut has_values) =
             (validate::labels::<&str, &str>(&[]).map_err(|reason| (reason, None)), false);
         let mut records = PendingRecords { stream, read: 0, accepted: Vec::new() };
-        while let Some(name) = fields.next_key::<BorrowedJsonKey<'_>>()? {
+        while let Some(name) = fields.next_key::<BorrowedJsonString<'_>>()? {
             match &*name.0 {
                 "stream" => {
                     let pairs = fields.next_value_seed(FieldsVisitor { body: decoder.body, depth: 3 })?;
                     labels = validate::labels(&pairs).map_err(|reason| (reason, None));
                 }
                 "labels" => {
-                    if let Some(BorrowedJsonKey(text)) = fields.next_value()? {
+                    if let Some(BorrowedJsonString(text)) = fields.next_value()? {
                         labels = validate::labels_of_text(&text);
                     }
                 }
@@ -368,10 +363,10 @@ impl<'de> Visitor<'de> for EntryVisitor<'_, '_> {
         let mut stamp = SentTimestamp::Bad(RejectionReason::MissingTimestamp);
         let mut line = SharedText::default();
         let mut metadata = MetadataBuilder::default();
-        while let Some(name) = fields.next_key::<BorrowedJsonKey<'_>>()? {
+        while let Some(name) = fields.next_key::<BorrowedJsonString<'_>>()? {
             match &*name.0 {
                 "ts" | "timestamp" => {
-                    if let Some(BorrowedJsonKey(text)) = fields.next_value()? {
+                    if let Some(BorrowedJsonString(text)) = fields.next_value()? {
                         stamp = parse_rfc3339(&text)
                             .map_or(SentTimestamp::Bad(RejectionReason::InvalidTimestamp), SentTimestamp::At);
                     }

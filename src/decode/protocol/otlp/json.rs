@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 use super::OtlpLogRecord;
 use crate::json::sanitized;
-use crate::json::{JsonBuilder, JsonObjectMembers};
+use crate::json::{BorrowedJsonString, JsonBuilder, JsonObjectMembers};
 use crate::json::{JsonText, text_in_body};
 use crate::protocol::ProtocolError;
 use crate::protocol::collector::RecordCollector;
@@ -37,11 +37,6 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for BoundedVec<T> {
         Ok(Self(items))
     }
 }
-
-/// A JSON string that is borrowed from the body if possible. The wrapper is needed because serde borrows a `Cow` only if it is a direct
-/// field.
-#[derive(Deserialize)]
-struct BorrowedJsonString<'j>(#[serde(borrow)] Cow<'j, str>);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
