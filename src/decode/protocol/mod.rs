@@ -307,40 +307,59 @@ impl fmt::Display for RecordRejection {
 }
 
 /// The reason a record was rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum RejectionReason {
     /// The record is not a valid JSON object, or is nested too deeply.
+    #[error("no JSON object that can be read")]
     Malformed,
     /// The protocol requires a timestamp, and there is none.
+    #[error("no timestamp")]
     MissingTimestamp,
     /// The timestamp is unparseable or outside the years 1677 to 2262.
+    #[error("the timestamp must be a string with RFC 3339 or integer nanoseconds")]
     InvalidTimestamp,
     /// The timestamp is over 50 years off, but would be plausible in the unit named here, such as milliseconds.
+    #[error("the timestamp looks like {0}; nanoseconds are expected")]
     TimestampUnit(&'static str),
     /// The timestamp is too far ahead of the nodes' clocks.
+    #[error("the timestamp is more than {} s ahead of the nodes' clocks", TIMESTAMP_AHEAD_MAX.as_secs())]
     TimestampTooNew,
     /// The timestamp is older than the retention period.
+    #[error("the timestamp is older than the retention period")]
     TimestampTooOld,
+    #[error("the line has more than {LINE_BYTES_MAX} bytes")]
     LineTooLong,
     /// The labels do not parse, or a label name is invalid.
+    #[error("invalid labels: expected {{name=\"value\"}} with names matching [a-zA-Z_][a-zA-Z0-9_]*")]
     InvalidLabels,
+    #[error("duplicate label name")]
     DuplicateLabel,
+    #[error("a stream has more than {LABELS_MAX} labels")]
     TooManyLabels,
     /// A label or metadata field name is too long.
+    #[error("a name has more than {LABEL_NAME_BYTES_MAX} bytes")]
     NameTooLong,
     /// A label value is too long.
+    #[error("a value has more than {LABEL_VALUE_BYTES_MAX} bytes")]
     ValueTooLong,
     /// A metadata field has an empty name.
+    #[error("a metadata field has no name")]
     EmptyName,
+    #[error("a record has more than {METADATA_FIELDS_MAX} metadata fields")]
     TooManyFields,
+    #[error("a record has more than {METADATA_BYTES_MAX} bytes of metadata")]
     MetadataTooLarge,
     /// The named field, which holds the log line, is missing.
+    #[error("it has no `{0}`")]
     Missing(&'static str),
     /// The record is not valid in its protocol.
+    #[error("{0}")]
     Unreadable(&'static str),
     /// The item would update or delete an existing record.
+    #[error("records cannot be updated or deleted: use the `create` or `index` action")]
     AppendOnly,
     /// The record's stream would exceed the tenant's stream limit.
+    #[error("the tenant would have too many streams in a shard; use fewer label values")]
     TooManyStreams,
 }
 
@@ -365,40 +384,6 @@ impl RejectionReason {
             Self::EmptyName => "empty_field_name",
             Self::TooManyFields => "too_many_fields",
             Self::MetadataTooLarge => "metadata_too_large",
-        }
-    }
-}
-
-impl fmt::Display for RejectionReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Malformed => f.write_str("no JSON object that can be read"),
-            Self::Missing(name) => write!(f, "it has no `{name}`"),
-            Self::Unreadable(why) => f.write_str(why),
-            Self::AppendOnly => f.write_str("records cannot be updated or deleted: use the `create` or `index` action"),
-            Self::TooManyStreams => {
-                f.write_str("the tenant would have too many streams in a shard; use fewer label values")
-            }
-            Self::MissingTimestamp => f.write_str("no timestamp"),
-            Self::InvalidTimestamp => {
-                f.write_str("the timestamp must be a string with RFC 3339 or integer nanoseconds")
-            }
-            Self::TimestampUnit(unit) => write!(f, "the timestamp looks like {unit}; nanoseconds are expected"),
-            Self::TimestampTooNew => {
-                write!(f, "the timestamp is more than {} s ahead of the nodes' clocks", TIMESTAMP_AHEAD_MAX.as_secs())
-            }
-            Self::TimestampTooOld => f.write_str("the timestamp is older than the retention period"),
-            Self::LineTooLong => write!(f, "the line has more than {LINE_BYTES_MAX} bytes"),
-            Self::InvalidLabels => {
-                f.write_str("invalid labels: expected {name=\"value\"} with names matching [a-zA-Z_][a-zA-Z0-9_]*")
-            }
-            Self::DuplicateLabel => f.write_str("duplicate label name"),
-            Self::TooManyLabels => write!(f, "a stream has more than {LABELS_MAX} labels"),
-            Self::NameTooLong => write!(f, "a name has more than {LABEL_NAME_BYTES_MAX} bytes"),
-            Self::ValueTooLong => write!(f, "a value has more than {LABEL_VALUE_BYTES_MAX} bytes"),
-            Self::EmptyName => f.write_str("a metadata field has no name"),
-            Self::TooManyFields => write!(f, "a record has more than {METADATA_FIELDS_MAX} metadata fields"),
-            Self::MetadataTooLarge => write!(f, "a record has more than {METADATA_BYTES_MAX} bytes of metadata"),
         }
     }
 }
