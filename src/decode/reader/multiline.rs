@@ -79,7 +79,7 @@ enum StackTraceState {
     PythonChained,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct MultilineJoiner {
     mode: MultilineMode,
     /// The first line of the multi-line record being assembled.
@@ -100,8 +100,7 @@ type RecordOutputQueue = VecDeque<Result<RecordAtLine, super::ReadError>>;
 
 impl MultilineJoiner {
     pub(super) fn new(mode: MultilineMode) -> Self {
-        let (first, joined, last_line, state, candidates, deferred) = Default::default();
-        Self { mode, first, joined, last_line, state, candidates, is_in_message: false, deferred }
+        Self { mode, ..Self::default() }
     }
 
     /// Returns the number of the first line that is held back.

@@ -68,7 +68,7 @@ enum JsonWrapperPosition {
     Rest,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct RecordSplitter {
     format: InputFormat,
     decoder: TextDecoder,
@@ -96,24 +96,7 @@ pub(super) struct RecordSplitter {
 
 impl RecordSplitter {
     pub(super) fn new(format: InputFormat) -> Self {
-        Self {
-            format,
-            decoder: TextDecoder::default(),
-            form: None,
-            fed: Bytes::new(),
-            at: 0,
-            partial: Vec::new(),
-            is_too_long: false,
-            line: 1,
-            start_line: 1,
-            nesting: JsonObjectScanner::default(),
-            broken: (Bytes::new(), 0),
-            has_recovered: false,
-            is_list: false,
-            is_end: false,
-            unwraps: false,
-            wrapper: None,
-        }
+        Self { format, line: 1, start_line: 1, ..Self::default() }
     }
 
     pub(super) fn feed(&mut self, piece: Bytes) {

@@ -28,7 +28,7 @@ pub(super) enum TableRowOrText {
     Other(usize, SharedText),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct TableReader {
     /// Whether the file is known to be a table, from its name or a flag.
     is_expected: bool,
@@ -48,8 +48,7 @@ pub(super) struct TableReader {
 
 impl TableReader {
     pub(super) fn new(is_expected: bool) -> Self {
-        let (columns, header, is_confirmed, is_local, open, open_size) = Default::default();
-        Self { is_expected, lines_left: HEADER_WITHIN_LINES, columns, header, is_confirmed, is_local, open, open_size }
+        Self { is_expected, lines_left: HEADER_WITHIN_LINES, ..Self::default() }
     }
 
     /// Returns true if this line may belong to a table, and so must be passed to [`TableReader::push`].
