@@ -513,15 +513,11 @@ pub(super) struct ColumnByteCursor<'a>(pub(super) &'a [u8]);
 
 impl<'a> ColumnByteCursor<'a> {
     pub(super) fn byte(&mut self) -> Option<u8> {
-        let (byte, rest) = self.0.split_first()?;
-        self.0 = rest;
-        Some(*byte)
+        self.0.split_off_first().copied()
     }
 
     pub(super) fn take(&mut self, bytes: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(bytes)?;
-        self.0 = rest;
-        Some(taken)
+        self.0.split_off(..bytes)
     }
 
     #[inline]

@@ -94,8 +94,7 @@ impl BytePlaneLayout {
         let (mut packed, mut noise) = (packed, noise);
         for plane in 0..self.bytes {
             let from = if self.incompressible_mask >> plane & 1 == 1 { &mut noise } else { &mut packed };
-            let (taken, rest) = from.split_at_checked(count)?;
-            (numbers.planes[usize::from(plane)], *from) = (taken, rest);
+            numbers.planes[usize::from(plane)] = from.split_off(..count)?;
         }
         Some(numbers)
     }
