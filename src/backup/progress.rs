@@ -20,7 +20,7 @@ const VERSION: u64 = 2;
 /// Builds that write this version divide a segment into other requests, so neither can resume the other's restore.
 const VERSION_1: u64 = 1;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreProgress {
     /// The format version.
     pub millpond_restore: u64,
@@ -140,23 +140,12 @@ pub fn inherited_delete_ids(catalogue: &Catalogue) -> Result<BTreeSet<String>, U
 impl RestoreProgress {
     #[must_use]
     pub fn new(backup: &str, cluster: ClusterId, now: i64) -> Self {
-        let (backup, done) = (backup.to_owned(), BTreeMap::new());
         Self {
             millpond_restore: VERSION,
-            backup,
+            backup: backup.to_owned(),
             cluster: cluster.0,
             updated: now,
-            done,
-            finished: false,
-            limits: false,
-            tokens: false,
-            rules: false,
-            pipelines: false,
-            feeds: false,
-            deletes: BTreeSet::new(),
-            left_out: 0,
-            origin: None,
-            keeps_partitions: false,
+            ..Self::default()
         }
     }
 
