@@ -113,7 +113,6 @@ pub struct LinkEndpoint {
     /// The send time of the latest heartbeat that the peer has echoed.
     answered: Duration,
     counters: LinkCounters,
-    lost_before: (u64, u64),
 }
 
 impl LinkEndpoint {
@@ -146,7 +145,6 @@ impl LinkEndpoint {
             round_trip: None,
             answered: Duration::ZERO,
             counters: LinkCounters::default(),
-            lost_before: (0, 0),
         }
     }
 
@@ -221,9 +219,10 @@ impl LinkEndpoint {
     #[must_use]
     pub fn report(&self) -> LinkStatus {
         let mut counters = self.counters;
-        let current = self.peer.as_ref().map_or((0, 0), |peer| (peer.incoming.lost, peer.incoming.incomplete_messages));
-        counters.lost_bytes = self.lost_before.0.saturating_add(current.0);
-        counters.torn = self.lost_before.1 + current.1;
+        if let Some(peer) = &self.peer {
+            counters.lost_bytes = counters.lost_bytes.saturating_add(peer.incoming.lost);
+            counters.torn += peer.incoming.incomplete_messages;
+        }
         LinkStatus {
             state: self.state.clone(),
             incarnation: self.peer.as_ref().map(|peer| peer.incarnation),
@@ -308,8 +307,8 @@ impl LinkEndpoint {
             return Err(LinkError::Stale { incarnation });
         }
         if let Some(peer) = self.peer.take() {
-            self.lost_before.0 = self.lost_before.0.saturating_add(peer.incoming.lost);
-            self.lost_before.1 += peer.incoming.incomplete_messages;
+            self.counters.lost_bytes = self.counters.lost_bytes.saturating_add(peer.incoming.lost);
+            self.counters.torn += peer.incoming.incomplete_messages;
         }
         self.peer = Some(PeerSession {
             incarnation,
