@@ -204,9 +204,6 @@ impl LinkSendState {
 
     fn next_raft(&mut self) -> Option<OutgoingFrame> {
         let (count, bytes) = fitting(&self.push_raft);
-        if count == 0 && self.push_raft.is_empty() {
-            return None;
-        }
         if count == 0 {
             return self.raft_fragment();
         }
