@@ -137,6 +137,12 @@ async fn a_consumer_skips_what_a_new_rule_or_tenant_limit_hides_only_after_the_w
     assert_eq!(values(&mut listener.connect().await, TOPIC).await, ["new"], "a jump of the clock hides nothing more");
 }
 
+/// Returns how far a node has applied the metadata group's log.
+async fn applied(world: &TestCluster, id: u64) -> u64 {
+    let replicas: Vec<ReplicaStatus> = world.get_decoded(id, "/api/v1/replicas").await;
+    replicas.iter().find(|replica| replica.shard == ShardId::METADATA).unwrap().applied.0
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_rules_keep_changing_a_consumer_skips_exactly_what_all_of_them_hide() {
     let rule =
@@ -146,20 +152,16 @@ async fn while_rules_keep_changing_a_consumer_skips_exactly_what_all_of_them_hid
     let sent = [Message { timestamp: message("").timestamp - 2 * 3_600_000, ..message("old") }, message("new")];
     assert_eq!(connection.produce(TOPIC, 0, &batch(None, &sent)).await.unwrap(), Ok(0));
     world.run(&["store", "expire", "-y", "--node", &node]).await;
-    let applied = async |world: &TestCluster| {
-        let replicas: Vec<ReplicaStatus> = world.get_decoded(1, "/api/v1/replicas").await;
-        replicas.iter().find(|replica| replica.shard == ShardId::METADATA).unwrap().applied.0
-    };
     let (hidden, shown) = (&["new"][..], &["old", "new"][..]);
     for (age, expected) in
         [("1h", hidden), ("70m", hidden), ("1m", hidden), ("30d", shown), ("30m", shown), ("1h", shown)]
     {
-        let before = applied(&world).await;
+        let before = applied(&world, 1).await;
         world.cluster.set_cluster_settings(&rule(".+", age)).unwrap();
         world.run(&["config", "reload", "--node", &node]).await;
         assert_eq!(values(&mut connection, TOPIC).await, expected, "{age}, at once");
         wait_until("the new rule is recorded, and the old one forgotten", WAIT_TIMEOUT, async || {
-            let index = applied(&world).await;
+            let index = applied(&world, 1).await;
             if index >= before + 2 { Ok(()) } else { Err(index.to_string()) }
         })
         .await;
@@ -194,9 +196,22 @@ async fn settings_that_only_the_metadata_leader_still_has_do_not_let_a_typo_skip
     .await;
     world.cluster.set_cluster_settings(&settings("30d", "30M")).unwrap();
     world.run(&["config", "reload", "--node", &world.url(follower)]).await;
+    let refusal = world.run_failing(&["store", "expire", "-y", "--node", &world.url(follower)]).await;
+    assert!(refusal.contains(&format!("node {leader}")) && refusal.contains("config reload --all"), "{refusal}");
     for id in 1..=3 {
         assert_eq!(read(id).await, ["old", "new"], "node {id}");
     }
+
+    world.cluster.set_cluster_settings(&(settings("1h", "1m") + "free_after = '0s'\n")).unwrap();
+    let reloaded = applied(&world, leader).await;
+    world.run(&["config", "reload", "--node", &world.url(leader)]).await;
+    wait_until("the leader's new settings are recorded", WAIT_TIMEOUT, async || {
+        let index = applied(&world, leader).await;
+        if index >= reloaded + 3 { Ok(()) } else { Err(index.to_string()) }
+    })
+    .await;
+    assert_eq!(metric(&world, leader, "millpond_retention_pending").await, 1, "one node cannot shorten the wait");
+    assert_eq!(read(leader).await, ["old", "new"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,15 +1,18 @@
 //! Decides by which limits and which time data may be removed now, and describes what will be removed later.
 
+use std::time::Duration;
+
 use millpond_api::config::{ConfigProblem, ProblemEffect, ProblemSubject};
 use millpond_api::replicas::ReplicaPhase;
 use millpond_core::config::{ByteSize, ConfigDuration, RetentionSettings};
-use millpond_core::id::{ClusterVersion, ShardId};
+use millpond_core::id::{ClusterVersion, NodeId, ShardId};
 use millpond_core::limits;
 use millpond_core::retention::RetentionLimits;
 use millpond_core::storage::segment_list::ListEntry;
 use millpond_core::time::{nanos, to_rfc3339};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::NodeContext;
 use crate::context::messages::ReplicaMessage;
@@ -19,6 +22,24 @@ impl NodeContext {
     /// nor a recent jump of all of them.
     pub fn removal_time(&self) -> i64 {
         self.state.time().without_jumps(self.state.time().leader_time(self.env.clock.now()))
+    }
+
+    pub(crate) fn retention_fingerprint(&self) -> u64 {
+        xxh3_64(&rmp_serde::to_vec(&self.config().cluster.retention).expect("serializing plain data cannot fail"))
+    }
+
+    /// Returns the connected members whose retention settings are not this node's, as text, if there are any.
+    pub(crate) fn nodes_with_other_retention(&self) -> Option<String> {
+        let (own, cluster) = (self.retention_fingerprint(), self.state.cluster().borrow().clone());
+        let differs = |node: &NodeId| self.state.peers().retention(*node).is_some_and(|theirs| theirs != own);
+        let nodes: Vec<_> = cluster.current_nodes().filter(differs).map(|node| format!("node {}", node.0)).collect();
+        (!nodes.is_empty()).then(|| nodes.join(" and "))
+    }
+
+    /// Returns for how long a removal that may be a mistake is put off. While the nodes disagree, a short wait may be the mistake.
+    pub(crate) fn removal_delay(&self) -> Duration {
+        let own = self.config().cluster.retention.removal_delay();
+        if self.nodes_with_other_retention().is_some() { own.max(limits::RETENTION_FREE_AFTER) } else { own }
     }
 
     /// Returns the limits that both this node's settings and the cluster allow.
@@ -66,7 +87,7 @@ impl NodeContext {
     fn clock_jump_warning(&self) -> Option<ConfigProblem> {
         let (settings, jump) =
             (&self.config().cluster.retention, self.state.time().accepted_retention()?.pending_jump()?);
-        let (from, at) = (to_rfc3339(jump.since.saturating_sub(jump.skipped)), end_of_wait(settings, jump.since));
+        let (from, at) = (to_rfc3339(jump.since.saturating_sub(jump.skipped)), self.end_of_wait(jump.since));
         (settings.age.is_some() || settings.free).then(|| ConfigProblem {
             effect: ProblemEffect::Warning,
             subject: ProblemSubject::Settings,
@@ -98,21 +119,23 @@ impl NodeContext {
                 expired += if Some(meta.to) < first { meta.summary().rows } else { 0 };
             }
         }
-        let at = end_of_wait(&settings, accepted.pending_since(wanted).unwrap_or(now));
+        let when = match self.nodes_with_other_retention() {
+            Some(nodes) => format!("after a wait that begins only once the settings of {nodes} are the same"),
+            None => format!("at {}", self.end_of_wait(accepted.pending_since(wanted).unwrap_or(now))),
+        };
         (expired > 0).then(|| ConfigProblem {
             effect: ProblemEffect::Warning,
             subject: ProblemSubject::Settings,
             problem: format!(
-                "the stricter retention removes {expired} of the {all} sealed records in this node's shards at {at}, or \
+                "the stricter retention removes {expired} of the {all} sealed records in this node's shards {when}, or \
                  sooner if full disks stop writes"
             ),
             action: "To keep them, undo the change before then. To remove them now, run `millpond store expire`."
                 .to_owned(),
         })
     }
-}
 
-fn end_of_wait(settings: &RetentionSettings, since: i64) -> String {
-    let delay = nanos(settings.removal_delay());
-    format!("{:.0}", to_rfc3339(since.saturating_add(delay)))
+    fn end_of_wait(&self, since: i64) -> String {
+        format!("{:.0}", to_rfc3339(since.saturating_add(nanos(self.removal_delay()))))
+    }
 }

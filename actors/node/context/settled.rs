@@ -76,11 +76,13 @@ pub(crate) struct Settings<'a> {
     context: &'a NodeContext,
     config: Arc<Config>,
     cluster: Arc<ClusterState>,
+    delay: Duration,
 }
 
 impl NodeContext {
     pub(crate) fn settings(&self) -> Settings<'_> {
-        Settings { context: self, config: self.config(), cluster: self.state.cluster().borrow().clone() }
+        let cluster = self.state.cluster().borrow().clone();
+        Settings { context: self, config: self.config(), cluster, delay: self.removal_delay() }
     }
 }
 
@@ -103,22 +105,19 @@ impl Settings<'_> {
     pub(crate) fn freeing(&self) -> impl Iterator<Item = (RetentionRule, i64)> {
         self.rules_that_free().filter_map(|rule| {
             let since = self.cluster.catalogue().get::<RuleRecord>(&freeing_name(&rule)).ok()??.value.since;
-            Some((rule, since.saturating_add(self.delay())))
+            Some((rule, since.saturating_add(nanos(self.delay))))
         })
-    }
-
-    fn delay(&self) -> i64 {
-        nanos(self.config.cluster.retention.removal_delay())
     }
 
     fn has_waited(&self, since: i64) -> bool {
         let now = || self.context.state.time().without_jumps(self.context.now());
-        since == 0 || since.saturating_add(self.delay()) <= now()
+        since == 0 || since.saturating_add(nanos(self.delay)) <= now()
     }
 
     /// Returns the time at which a follower restarts a wait. It advances in steps, so that settings that stay different cause few writes.
     pub(crate) fn restart_time(&self) -> i64 {
-        let (now, step) = (self.context.now(), (self.delay() / 4).clamp(1_000_000_000, nanos(RESTART_INTERVAL_MAX)));
+        let step = self.config.cluster.retention.removal_delay() / 4;
+        let (now, step) = (self.context.now(), nanos(step.clamp(limits::MAINTENANCE_INTERVAL, RESTART_INTERVAL_MAX)));
         now - now.rem_euclid(step)
     }
 
@@ -175,8 +174,7 @@ impl Settings<'_> {
         if self.cluster.version() < ClusterVersion::RECOVERY {
             return Ok(None);
         }
-        let (settings, now) = (&self.config.cluster.retention, self.context.now());
-        let (wanted, delay) = (settings.limits(), settings.removal_delay());
+        let (wanted, now, delay) = (self.config.cluster.retention.limits(), self.context.now(), self.delay);
         let Some(recorded) = self.cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME)? else {
             // The cluster is new, or these limits were in force before its upgrade.
             let first = AcceptedRetention::at_once(wanted).advance(wanted, now, delay);
@@ -209,6 +207,7 @@ impl Settings<'_> {
                 Ok(Vec::new())
             }
             Recorder::Follower => self.restarts(),
+            Recorder::Operator if self.context.nodes_with_other_retention().is_some() => Ok(Vec::new()),
             Recorder::Operator => self.records(true),
         }
     }

@@ -77,6 +77,9 @@ impl HandshakeState {
             rmp_serde::encode::write(&mut bytes, usage).expect("serializing plain data cannot fail");
             rmp_serde::encode::write_named(&mut bytes, &announced.health).expect("serializing plain data cannot fail");
         }
+        if cluster_version >= ClusterVersion::RECOVERY {
+            rmp_serde::encode::write(&mut bytes, &announced.retention).expect("serializing plain data cannot fail");
+        }
         bytes.into()
     }
 
@@ -105,7 +108,10 @@ impl HandshakeState {
             rmp_serde::from_read(&mut bytes).map_err(decode_error)?
         };
         if !bytes.is_empty() {
-            announced.health = rmp_serde::from_slice(bytes).map_err(decode_error)?;
+            announced.health = rmp_serde::from_read(&mut bytes).map_err(decode_error)?;
+        }
+        if !bytes.is_empty() {
+            announced.retention = rmp_serde::from_slice(bytes).map_err(decode_error)?;
         }
         if hello.node == from {
             Ok(DecodedHello { hello, announced, build, usage })

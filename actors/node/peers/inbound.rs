@@ -119,6 +119,7 @@ impl PeerTrafficHandler for PeerHandler {
         let mut announcement = state.announcement(self.context.env.clock.now());
         announcement.http = metadata::http_address(&self.context);
         announcement.kafka = metadata::kafka_addresses(&self.context);
+        announcement.retention = Some(self.context.retention_fingerprint());
         if state.paces_writes() {
             let limits = shards::head_limits(&self.context);
             announcement.pressure = limits.pressure(state.shards().heads(&limits));

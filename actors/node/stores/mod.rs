@@ -14,10 +14,12 @@ use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::id::{ShardId, Term};
 use millpond_core::limits;
 use millpond_core::storage::tier::{audit, shard_prefix};
+use tokio::time::{Instant, sleep};
 
 use crate::backup::peer;
 use crate::backup::store::BackupStoreError;
 use crate::context::settled::Recorder;
+use crate::context::state::LEADER_POLL;
 use crate::deletes::requests::DeleteError;
 use crate::maintenance::StorageHandle;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, record_settings, settle_rules};
@@ -58,6 +60,17 @@ fn hidden_deletes(cluster: &ClusterState) -> Outcome<Vec<Versioned<DeleteRequest
 impl StorageHandle {
     /// Puts this node's retention settings, and a jump of the clocks, in force without waiting. The jump ends no grace period.
     async fn end_waits(&self) -> Outcome {
+        // Just after a reload, the peers have yet to announce their settings.
+        let deadline = Instant::now() + limits::UNAVAILABLE_AFTER;
+        while let Some(nodes) = self.context.nodes_with_other_retention() {
+            if Instant::now() >= deadline {
+                return Err(Refused(format!(
+                    "[retention] is different on {nodes}, so one of the files may have a mistake. Give every node the same settings, \
+                     run `millpond config reload --all`, and try again"
+                )));
+            }
+            sleep(LEADER_POLL).await;
+        }
         let (cluster, now) = (self.current_cluster().await?, self.now());
         if self.context.state.time().without_jumps(now) < now {
             self.renew_grace(&hidden_deletes(&cluster)?).await?;

@@ -82,7 +82,7 @@ enum Command {
     },
     /// Remove what has expired after a stricter retention or a jump of the clocks, without waiting a day
     ///
-    /// Reload every node first. A node that still has the old settings keeps the records. This also ends the wait of
+    /// Reload every node first: the command is refused while their retention settings differ. This also ends the wait of
     /// new rules and tenant limits for Kafka's consumers. After a jump, it restarts the grace periods of delete requests.
     Expire(ChangeArgs),
 }

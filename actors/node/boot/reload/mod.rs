@@ -146,6 +146,8 @@ impl ConfigReloader {
         // This also loads the keys again, which may have changed although the settings have not.
         self.issuers.replace(&new.cluster.issuers);
         self.context.config.send_replace(Arc::new(new));
+        // Peers compare their retention settings with these.
+        self.context.state.shards().announce();
         Ok(ReloadReport { node: self.context.env.node, applied, needs_restart, problems })
     }
 }

@@ -26,6 +26,9 @@ pub struct NodeAnnouncement {
     /// Sent at the end of the handshake, where older builds ignore it.
     #[serde(skip)]
     pub health: Option<NodeHealth>,
+    /// A hash of the node's `[retention]` table. Sent after `health`.
+    #[serde(skip)]
+    pub retention: Option<u64>,
 }
 
 impl NodeAnnouncement {
@@ -45,6 +48,7 @@ impl NodeAnnouncement {
             pressure: MemoryPressure::default(),
             kafka: Vec::new(),
             health: None,
+            retention: None,
         }
     }
 

@@ -22,6 +22,8 @@ struct PeerEntries {
     addresses: BTreeMap<NodeId, String>,
     /// The addresses of the Kafka listeners of each connected peer.
     kafka: BTreeMap<NodeId, Vec<String>>,
+    /// The hash of each connected peer's retention settings.
+    retention: BTreeMap<NodeId, Option<u64>>,
     empty_data_dirs: BTreeMap<NodeId, DataDirId>,
 }
 
@@ -37,6 +39,7 @@ impl PeerTable {
     pub(super) fn record(&self, peer: NodeId, announcement: &NodeAnnouncement) {
         let mut entries = self.write();
         entries.pressure.insert(peer, announcement.pressure);
+        entries.retention.insert(peer, announcement.retention);
         entries.kafka.insert(peer, announcement.kafka.iter().take(limits::LISTENERS_MAX).cloned().collect());
         if (1..=limits::ADDRESS_BYTES_MAX).contains(&announcement.http.len()) {
             entries.addresses.insert(peer, announcement.http.clone());
@@ -48,6 +51,12 @@ impl PeerTable {
         entries.pressure.remove(&peer);
         entries.versions.remove(&peer);
         entries.kafka.remove(&peer);
+        entries.retention.remove(&peer);
+    }
+
+    /// Returns the hash of a peer's retention settings, if it is connected and has announced one.
+    pub fn retention(&self, peer: NodeId) -> Option<u64> {
+        *self.read().retention.get(&peer)?
     }
 
     /// Returns whether any connected peer is short of memory and has asked shard leaders to write their in-memory records to segments.

@@ -98,8 +98,7 @@ impl Worker {
             return Ok(());
         }
         let catalogue = context.state.cluster().borrow().catalogue().clone();
-        let due_before =
-            context.removal_time().saturating_sub(nanos(context.config().cluster.retention.removal_delay()));
+        let due_before = context.removal_time().saturating_sub(nanos(context.removal_delay()));
         for (former, directory) in storage.adopted_tiers(&catalogue).map_err(JobError::failed)? {
             if !is_purging && former.value.adopted_at > Some(due_before) {
                 continue;

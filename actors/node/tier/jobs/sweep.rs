@@ -173,7 +173,7 @@ impl Sweeper {
 
     /// Lists the shard's objects, reports the missing ones, and removes the orphans that are due.
     async fn sweep(&mut self, worker: &Worker, shard: ShardId, is_purging: bool) -> Result<(), JobError> {
-        let (store, delay) = (&worker.context().tier, worker.context().config().cluster.retention.removal_delay());
+        let (store, delay) = (&worker.context().tier, worker.context().removal_delay());
         // The permit keeps this node from uploading between the view and the listing.
         let permit = worker.permit().await;
         let (barrier, view) = worker.leader_view(shard).await?;
