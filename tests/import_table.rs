@@ -127,7 +127,8 @@ const NODE: &[Rule] = &[
     ("status", "context maintenance metadata peers::call runtime::supervision"),
     (
         "deletes",
-        "backup context::messages context::state maintenance metadata shards::state_machine shards::wal_writer tier",
+        "backup context context::messages context::state maintenance metadata shards::state_machine shards::wal_writer \
+         tier",
     ),
     ("http::route_table", "http::common http::error"),
     ("ingest::streams", "context http::error ingest ingest::handler listeners::warnings runtime::env"),
@@ -136,7 +137,7 @@ const NODE: &[Rule] = &[
         "context context::state http::common http::error http::route_table listeners::metrics runtime::clock \
          security::issuers security::secrets security::tls",
     ),
-    ("stores", "backup context::state deletes maintenance metadata runtime::env stores::ownership tier"),
+    ("stores", "backup context context::state deletes maintenance metadata runtime::env stores::ownership tier"),
     (
         "tier::jobs",
         "backup deletes maintenance metadata runtime::env shards shards::state_machine stores::ownership tier",
