@@ -29,6 +29,11 @@ async fn the_tenant_label_is_rejected_until_the_upgrade_is_finished() {
         let push = streams((0..20).map(|at| format!("app-{tenant}{at}")));
         assert_eq!(world.post_with(1, PUSH, &[JSON, ("x-scope-orgid", tenant)], push).await.status, 204);
     }
+    wait_until("the release has raised its new cluster to its own version", WAIT_TIMEOUT, || async {
+        let (status, text) = search(&world, 1, ALL).await;
+        if status == 200 { Ok(()) } else { Err(text) }
+    })
+    .await;
     for upgraded in 1..=3 {
         world.switch_to(upgraded, this_build()).await;
         for id in 1..=3 {

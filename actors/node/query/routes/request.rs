@@ -8,7 +8,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use millpond_core::access::{AccessError, Principal};
-use millpond_core::id::ClusterVersion;
+use millpond_core::id::{ClusterVersion, ShardId};
 use millpond_core::query::QueryError;
 use millpond_core::query::plan::{Query, SortDirection};
 use millpond_core::query::responses::LabelEncoding;
@@ -19,6 +19,7 @@ use millpond_core::time::nanos;
 use tokio::time::Instant;
 
 use super::{cancellable, stale, streaming};
+use crate::context::MetadataUnreachable;
 use crate::http::auth::caller_identity;
 use crate::http::common::headers::tenant_header;
 use crate::http::common::params::{RequestParams, decode_segment};
@@ -141,6 +142,11 @@ pub(super) fn scope(admission: &QueryAdmission, request: &Request) -> Result<Que
         tenant_label: false,
     };
     if scope.has_several_tenants() && cluster_version < ClusterVersion::ACCESS {
+        // After a restart, the node may not have reached the entry that raised the version yet.
+        let metadata = admission.context().state.shards().status(ShardId::METADATA);
+        if !metadata.is_some_and(|it| it.leader.is_some() && it.applied >= it.committed) {
+            return Err(RequestError::new(StatusCode::SERVICE_UNAVAILABLE, MetadataUnreachable.to_string()));
+        }
         let why = "queries across several tenants are available after `millpond upgrade finish`";
         return Err(RequestError::new(StatusCode::CONFLICT, why));
     }
@@ -299,7 +305,7 @@ mod tests {
 
     #[test]
     fn only_transient_errors_have_retry_after() {
-        let shard = millpond_core::id::ShardId(1);
+        let shard = ShardId(1);
         let unavailable = QueryError::Unavailable { shard, why: "no leader is known".into() };
         let response = RequestError::from(unavailable).into_response();
         assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
