@@ -212,6 +212,14 @@ async fn settings_that_only_the_metadata_leader_still_has_do_not_let_a_typo_skip
     .await;
     assert_eq!(metric(&world, leader, "millpond_retention_pending").await, 1, "one node cannot shorten the wait");
     assert_eq!(read(leader).await, ["old", "new"]);
+
+    // The same wait is spelled in two ways.
+    world.cluster.set_cluster_settings(&settings("30d", "1m")).unwrap();
+    world.run(&["config", "reload", "--all", "--node", &world.url(leader)]).await;
+    world.cluster.set_cluster_settings(&(settings("30d", "1m") + "free_after = '24h'\n")).unwrap();
+    world.run(&["config", "reload", "--node", &world.url(follower)]).await;
+    world.run(&["store", "expire", "-y", "--node", &world.url(leader)]).await;
+    assert_eq!(read(leader).await, ["new"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,6 @@
 //! Decides by which limits and which time data may be removed now, and describes what will be removed later.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use millpond_api::config::{ConfigProblem, ProblemEffect, ProblemSubject};
@@ -7,7 +8,7 @@ use millpond_api::replicas::ReplicaPhase;
 use millpond_core::config::{ByteSize, ConfigDuration, RetentionSettings};
 use millpond_core::id::{ClusterVersion, NodeId, ShardId};
 use millpond_core::limits;
-use millpond_core::retention::RetentionLimits;
+use millpond_core::retention::{RetentionLimits, RetentionRule};
 use millpond_core::storage::segment_list::ListEntry;
 use millpond_core::time::{nanos, to_rfc3339};
 use tokio::sync::oneshot;
@@ -25,7 +26,10 @@ impl NodeContext {
     }
 
     pub(crate) fn retention_fingerprint(&self) -> u64 {
-        xxh3_64(&rmp_serde::to_vec(&self.config().cluster.retention).expect("serializing plain data cannot fail"))
+        let settings = &self.config().cluster.retention;
+        let rules: BTreeSet<u64> = settings.policy(1).rules.iter().map(RetentionRule::fingerprint).collect();
+        let meaning = (settings.limits(), settings.free, settings.removal_delay(), rules);
+        xxh3_64(&rmp_serde::to_vec(&meaning).expect("serializing plain data cannot fail"))
     }
 
     /// Returns the connected members whose retention settings are not this node's, as text, if there are any.
@@ -36,10 +40,16 @@ impl NodeContext {
         (!nodes.is_empty()).then(|| nodes.join(" and "))
     }
 
-    /// Returns for how long a removal that may be a mistake is put off. While the nodes disagree, a short wait may be the mistake.
+    /// Returns for how long a removal that may be a mistake is put off. A shorter wait than the default may be the mistake itself, so it
+    /// applies only once the nodes have agreed for that long.
     pub(crate) fn removal_delay(&self) -> Duration {
         let own = self.config().cluster.retention.removal_delay();
-        if self.nodes_with_other_retention().is_some() { own.max(limits::RETENTION_FREE_AFTER) } else { own }
+        let is_recent = self.state.peers().last_disagreement().is_some_and(|last| last.elapsed() < own);
+        if is_recent || self.nodes_with_other_retention().is_some() {
+            own.max(limits::RETENTION_FREE_AFTER)
+        } else {
+            own
+        }
     }
 
     /// Returns the limits that both this node's settings and the cluster allow.
@@ -119,9 +129,12 @@ impl NodeContext {
                 expired += if Some(meta.to) < first { meta.summary().rows } else { 0 };
             }
         }
-        let when = match self.nodes_with_other_retention() {
-            Some(nodes) => format!("after a wait that begins only once the settings of {nodes} are the same"),
-            None => format!("at {}", self.end_of_wait(accepted.pending_since(wanted).unwrap_or(now))),
+        let (when, action) = match self.nodes_with_other_retention() {
+            Some(nodes) => (format!("after a wait that begins once {nodes} and this node agree"), "reload every node"),
+            None => {
+                let at = self.end_of_wait(accepted.pending_since(wanted).unwrap_or(now));
+                (format!("at {at}"), "run `millpond store expire`")
+            }
         };
         (expired > 0).then(|| ConfigProblem {
             effect: ProblemEffect::Warning,
@@ -130,12 +143,33 @@ impl NodeContext {
                 "the stricter retention removes {expired} of the {all} sealed records in this node's shards {when}, or \
                  sooner if full disks stop writes"
             ),
-            action: "To keep them, undo the change before then. To remove them now, run `millpond store expire`."
-                .to_owned(),
+            action: format!("To keep them, undo the change before then. To remove them sooner, {action}."),
         })
     }
 
     fn end_of_wait(&self, since: i64) -> String {
-        format!("{:.0}", to_rfc3339(since.saturating_add(nanos(self.removal_delay()))))
+        format!("{:.0}", to_rfc3339(since.saturating_add(nanos(self.config().cluster.retention.removal_delay()))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::shards::transfer::tests::pair_of;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_wait_applies_only_once_the_nodes_have_agreed_for_that_long() {
+        let ((node, _peer), short) = (pair_of(|_| Vec::new()).await, Duration::from_secs(30));
+        node.context.config.send_modify(|config| {
+            Arc::make_mut(config).cluster.retention.free_after = Some(ConfigDuration(short));
+        });
+        assert_eq!(node.context.removal_delay(), short);
+        node.context.state.peers().record_disagreement();
+        tokio::time::advance(short / 2).await;
+        assert_eq!(node.context.removal_delay(), limits::RETENTION_FREE_AFTER);
+        tokio::time::advance(short / 2).await;
+        assert_eq!(node.context.removal_delay(), short);
     }
 }

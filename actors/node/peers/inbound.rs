@@ -103,6 +103,9 @@ impl PeerTrafficHandler for PeerHandler {
             return greeting.validate(&hello);
         }
         state.record_announcement(from_claimed, &announced);
+        if self.context.nodes_with_other_retention().is_some() {
+            state.peers().record_disagreement();
+        }
         state.peers().set_supported_version(from_claimed, ClusterVersion(build.protocol.newest));
         state.tenants().merge_usage((from_claimed, hello.boot), &usage);
         state.peers().set_empty_data_dir(from_claimed, hello.claim.is_none().then_some(hello.store));

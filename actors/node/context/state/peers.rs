@@ -5,6 +5,7 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use millpond_core::id::{ClusterVersion, DataDirId, NodeId};
 use millpond_core::limits;
+use tokio::time::Instant;
 
 use super::announcement::NodeAnnouncement;
 use super::heads::MemoryPressure;
@@ -24,6 +25,8 @@ struct PeerEntries {
     kafka: BTreeMap<NodeId, Vec<String>>,
     /// The hash of each connected peer's retention settings.
     retention: BTreeMap<NodeId, Option<u64>>,
+    /// When a peer last announced other retention settings than this node's.
+    disagreed: Option<Instant>,
     empty_data_dirs: BTreeMap<NodeId, DataDirId>,
 }
 
@@ -57,6 +60,14 @@ impl PeerTable {
     /// Returns the hash of a peer's retention settings, if it is connected and has announced one.
     pub fn retention(&self, peer: NodeId) -> Option<u64> {
         *self.read().retention.get(&peer)?
+    }
+
+    pub fn record_disagreement(&self) {
+        self.write().disagreed = Some(Instant::now());
+    }
+
+    pub fn last_disagreement(&self) -> Option<Instant> {
+        self.read().disagreed
     }
 
     /// Returns whether any connected peer is short of memory and has asked shard leaders to write their in-memory records to segments.
