@@ -1,7 +1,6 @@
 //! Client credentials for commands: token, client certificate, tenant and trusted CA.
 
 use std::env;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
@@ -11,6 +10,7 @@ use millpond_actors::security::tls;
 use millpond_client::credentials::Credentials;
 
 use crate::commands::NodesArgs;
+use crate::files::read_text;
 
 const HEADING: &str = "Access";
 
@@ -98,8 +98,7 @@ impl CredentialsArgs {
     }
 
     fn token(&self) -> Result<Option<String>> {
-        let read = |path: PathBuf| fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()));
-        self.token_path().map_or_else(|| Ok(env_value("MILLPOND_TOKEN")), |path| read(path).map(Some))
+        self.token_path().map_or_else(|| Ok(env_value("MILLPOND_TOKEN")), |path| read_text(&path).map(Some))
     }
 
     fn tls(&self) -> Result<rustls::ClientConfig> {

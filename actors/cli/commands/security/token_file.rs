@@ -20,7 +20,7 @@ pub(super) async fn identify(nodes: &NodesArgs, path: &Path) -> Result<Option<To
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         found => ensure!(found.is_ok_and(|found| found.is_file()), "{name} is not an accessible regular file"),
     }
-    let text = fs::read_to_string(path).with_context(|| format!("cannot read {name}"))?;
+    let text = crate::files::read_text(path)?;
     match text.split_whitespace().collect::<Vec<_>>()[..] {
         [] => return Ok(None),
         [token] if token.starts_with(TOKEN_PREFIX) => {}

@@ -187,20 +187,20 @@ async fn serve(
     }
 }
 
-/// The signals that stop the node.
-struct StopSignals {
+/// The signals that stop a node or an agent.
+pub(crate) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
 impl StopSignals {
-    fn listen() -> anyhow::Result<Self> {
+    pub(crate) fn listen() -> anyhow::Result<Self> {
         let terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
         Ok(Self { terminate, interrupt: signal(SignalKind::interrupt()).context("cannot listen for SIGINT")? })
     }
 
     /// Waits for a signal, and returns its name.
-    async fn next(&mut self) -> &'static str {
+    pub(crate) async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",

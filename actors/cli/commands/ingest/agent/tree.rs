@@ -10,7 +10,8 @@ use millpond_actors::runtime::supervision::{
 };
 use millpond_agent::shipper::Shipper;
 use millpond_core::id::{BootId, NodeId};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::commands::serve::StopSignals;
 
 const ROOT: &str = "agent";
 
@@ -21,17 +22,6 @@ pub(crate) struct AgentTree {
     signals: StopSignals,
 }
 
-struct StopSignals(Signal, Signal);
-
-impl StopSignals {
-    async fn next(&mut self) {
-        tokio::select! {
-            _ = self.0.recv() => {}
-            _ = self.1.recv() => {}
-        }
-    }
-}
-
 impl AgentTree {
     /// Creates an empty tree. From now on, SIGTERM and SIGINT cause a clean shutdown.
     pub(crate) fn new() -> Result<Self> {
@@ -40,7 +30,7 @@ impl AgentTree {
             handle: SupervisionTreeHandle::new(identity, Arc::new(SystemClock), false),
             children: Vec::new(),
             shippers: Vec::new(),
-            signals: StopSignals(signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?),
+            signals: StopSignals::listen()?,
         })
     }
 
@@ -79,7 +69,7 @@ impl AgentTree {
         let address = self.handle.register(ROOT, None);
         let mut root = spawn_root(&address, SupervisorActor, self.children).await.map_err(|error| anyhow!(error))?;
         tokio::select! {
-            () = self.signals.next() => {}
+            _ = self.signals.next() => {}
             error = failure => return Err(error),
             exit = root.outcome() => match exit {
                 RootExit::Failed(reason) => bail!("stopped after repeated failures; the spool is kept: {reason}"),
@@ -89,7 +79,7 @@ impl AgentTree {
         tokio::select! {
             _ = join_all(self.shippers.iter().map(Shipper::shut_down)) => {}
             // A second signal skips the wait.
-            () = self.signals.next() => {}
+            _ = self.signals.next() => {}
         }
         root.stop("shutdown");
         root.outcome().await;
