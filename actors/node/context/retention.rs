@@ -45,11 +45,8 @@ impl NodeContext {
     pub(crate) fn removal_delay(&self) -> Duration {
         let own = self.config().cluster.retention.removal_delay();
         let is_recent = self.state.peers().last_disagreement().is_some_and(|last| last.elapsed() < own);
-        if is_recent || self.nodes_with_other_retention().is_some() {
-            own.max(limits::RETENTION_FREE_AFTER)
-        } else {
-            own
-        }
+        let is_disputed = is_recent || self.nodes_with_other_retention().is_some();
+        if is_disputed { own.max(limits::RETENTION_FREE_AFTER) } else { own }
     }
 
     /// Returns the limits that both this node's settings and the cluster allow.

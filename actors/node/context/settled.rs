@@ -203,9 +203,7 @@ impl Settings<'_> {
     pub(crate) fn changes(&self, recorder: Recorder) -> Result<Vec<ClusterCommand>, UndecodableObject> {
         match recorder {
             Recorder::Leader => self.records(false),
-            Recorder::Follower | Recorder::Operator if self.cluster.version() < ClusterVersion::RECOVERY => {
-                Ok(Vec::new())
-            }
+            _ if self.cluster.version() < ClusterVersion::RECOVERY => Ok(Vec::new()),
             Recorder::Follower => self.restarts(),
             Recorder::Operator if self.context.nodes_with_other_retention().is_some() => Ok(Vec::new()),
             Recorder::Operator => self.records(true),

@@ -41,12 +41,11 @@ impl Job for Coordinator {
         let is_active = worker.leads(ShardId::METADATA) && cluster.version() >= ClusterVersion::TIERING;
         let error = if is_active {
             let advanced = self.advance_all(worker, &cluster).await;
-            let recorded =
-                self.record_rules(worker, &cluster, Recorder::Leader).await.map_err(|error| error.to_string());
+            let recorded = self.record_rules(worker, Recorder::Leader).await.map_err(|error| error.to_string());
             advanced.and(recorded).and(self.saver.save_if_due(worker.context()).await).err()
         } else {
             // A follower that cannot reach the leader has nothing to report: the next round tries again.
-            drop(self.record_rules(worker, &cluster, Recorder::Follower).await);
+            drop(self.record_rules(worker, Recorder::Follower).await);
             None
         };
         let earlier = std::mem::replace(&mut worker.storage.progress.lock().coordinator_error, error.clone());
@@ -58,16 +57,11 @@ impl Job for Coordinator {
 }
 
 impl Coordinator {
-    async fn record_rules(
-        &mut self,
-        worker: &Worker,
-        cluster: &ClusterState,
-        recorder: Recorder,
-    ) -> Result<(), CatalogueError> {
+    async fn record_rules(&mut self, worker: &Worker, recorder: Recorder) -> Result<(), CatalogueError> {
         let context = worker.context();
         record_settings(context, |settings| settings.limits_change(recorder)).await?;
         let restart = (recorder == Recorder::Follower).then(|| context.settings().restart_time());
-        let inputs = (rules::RuleInputs::of(&context.config(), cluster), restart);
+        let inputs = (rules::RuleInputs::of(&context.config(), &context.state.cluster().borrow()), restart);
         if self.rules_checked != inputs {
             record_settings(context, |settings| settings.changes(recorder)).await?;
             self.rules_checked = inputs;
