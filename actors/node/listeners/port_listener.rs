@@ -12,11 +12,12 @@ use millpond_core::limits;
 use millpond_core::protocol::{DecodeOptions, MessageFraming};
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::port::{BoundPort, PortSocket};
 use crate::http::auth::ConnectionInfo;
+use crate::http::server::connection::closed;
 use crate::http::server::listener::HttpArguments;
 use crate::http::server::slots::ConnectionSlots;
 use crate::ingest::handler::IngestHandler;
@@ -129,11 +130,6 @@ impl BoundPort {
             Err(why) => port.reject(Some(from.ip()), &why),
         }
     }
-}
-
-async fn closed(mut closing: watch::Receiver<bool>) {
-    // A dropped sender also means that the node is stopping.
-    drop(closing.wait_for(|closing| *closing).await);
 }
 
 /// Accepts connections, and serves each in a task of its own.

@@ -44,7 +44,7 @@ impl ClientSocket {
         stream: SharedSocket,
         tls: Option<&NodeTlsContext>,
         http: &HttpService,
-        closing: &mut watch::Receiver<bool>,
+        closing: &watch::Receiver<bool>,
     ) -> Option<(MaybeTlsStream<SharedSocket>, bool)> {
         let tls = tls.filter(|tls| tls.client_mode() != TlsMode::Off);
         // Read the address first, because a rejected client may disconnect immediately.
@@ -65,7 +65,7 @@ impl ClientSocket {
         };
         let handshake_result = tokio::select! {
             handshake_result = handshake_future => handshake_result,
-            () = closed(closing) => return None,
+            () = closed(closing.clone()) => return None,
             () = self.wait_for_eviction() => { self.refuse(); return None }
             _ = self.progress.timed_out() => return None,
         };
@@ -98,12 +98,12 @@ impl ClientSocket {
         taken: ConnectionPermits,
         http: HttpService,
         tls: Option<NodeTlsContext>,
-        mut closing: watch::Receiver<bool>,
+        closing: watch::Receiver<bool>,
         others: Handle,
     ) {
         let ConnectionPermits { accepted, slot } = taken;
         let stream = SharedSocket::new(Arc::clone(&self), read_half, slot);
-        let Some((wire, is_http2)) = self.handshake(stream, tls.as_ref(), &http, &mut closing).await else { return };
+        let Some((wire, is_http2)) = self.handshake(stream, tls.as_ref(), &http, &closing).await else { return };
         let info = Arc::new(ConnectionInfo {
             address: self.socket().peer_addr().ok().map(|from| from.ip()),
             names: wire.names(),
@@ -147,24 +147,24 @@ impl ClientSocket {
         mut connection: Pin<Box<C>>,
         served: ConnectionContext,
     ) {
-        let ConnectionContext { mut closing, others, accepted } = served;
+        let ConnectionContext { closing, others, accepted } = served;
         tokio::select! {
-            () = self.drive(connection.as_mut(), &mut closing) => return,
+            () = self.drive(connection.as_mut(), &closing) => return,
             () = self.sent_non_ingest.notified() => {}
         }
         #[expect(clippy::disallowed_methods, reason = "a panic closes only this connection")]
         others.spawn(async move {
-            self.drive(connection.as_mut(), &mut closing).await;
+            self.drive(connection.as_mut(), &closing).await;
             drop(accepted);
         });
     }
 
     /// Runs the connection to its end. The future may be dropped and the method called again.
-    async fn drive<C: HttpServerConnection>(&self, mut connection: Pin<&mut C>, closing: &mut watch::Receiver<bool>) {
+    async fn drive<C: HttpServerConnection>(&self, mut connection: Pin<&mut C>, closing: &watch::Receiver<bool>) {
         tokio::select! {
             // Ignore connection errors, which the client sees anyway.
             _ = connection.as_mut() => {}
-            () = closed(closing) => {
+            () = closed(closing.clone()) => {
                 connection.as_mut().shut_down_gracefully();
                 let _ = connection.await;
             }
@@ -233,7 +233,7 @@ pub(super) struct ConnectionPermits {
 }
 
 /// Waits until the node stops.
-async fn closed(closing: &mut watch::Receiver<bool>) {
+pub(crate) async fn closed(mut closing: watch::Receiver<bool>) {
     // A dropped sender also means that the node is stopping.
     drop(closing.wait_for(|closing| *closing).await);
 }

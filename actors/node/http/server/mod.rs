@@ -1,6 +1,6 @@
 //! The HTTP server: accepts connections, applies the checks common to all requests, and dispatches to a route table.
 
-mod connection;
+pub(crate) mod connection;
 mod forwarded;
 mod header_limits;
 mod hosts;

@@ -11,7 +11,7 @@
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use millpond_core::class::ErrorClass;
 use millpond_core::cluster::{ClusterCommand, ClusterCommandError};
 use millpond_core::config::{ConfigName, HostPort};
@@ -21,6 +21,7 @@ use millpond_core::placement::{MoveReason, ProposedMove};
 use serde::Deserialize;
 use tokio::time::timeout;
 
+use super::catalogue::audited;
 use super::nodes::upgrade_report;
 use crate::context::NodeContext;
 use crate::context::messages::append::MetadataOutcome;
@@ -33,7 +34,6 @@ use crate::metadata::leadership::transfer_leadership;
 use crate::metadata::placer;
 use crate::metadata::propose::{ProposeError, propose_command};
 use crate::peers::call::PeerRequestError;
-use crate::security::audit::AuditDetail;
 use crate::status::remote::CrashActor;
 use crate::status::routes::crash_status;
 
@@ -158,9 +158,8 @@ async fn crash(context: NodeContext, request: Request) -> Result<Response, Reque
         RequestError::new(status_for_class(error.class()), error)
     })?;
     result.map_err(|refused| RequestError::new(crash_status(&refused), refused))?;
-    let mut response = json(StatusCode::ACCEPTED, &serde_json::json!({ "asked": true }));
-    response.extensions_mut().insert(AuditDetail(format!("make {actor} of node {node} panic").into()));
-    Ok(response)
+    let response = audited(&serde_json::json!({ "asked": true }), format!("make {actor} of node {node} panic"));
+    Ok((StatusCode::ACCEPTED, response).into_response())
 }
 
 fn parse_node(text: &str) -> Result<NodeId, RequestError> {
@@ -267,9 +266,7 @@ pub(crate) async fn forward_command(
             if refused.status == StatusCode::CONFLICT && unknown { StatusCode::NOT_FOUND } else { refused.status };
         RequestError { status, ..refused }
     })?;
-    let mut response = json(StatusCode::OK, &serde_json::json!({ "done": true }));
-    response.extensions_mut().insert(AuditDetail(description.into()));
-    Ok(response)
+    Ok(audited(&serde_json::json!({ "done": true }), description))
 }
 
 /// Rejects a command that needs a newer cluster version, because a node that cannot decode a command stops.

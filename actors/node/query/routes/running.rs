@@ -16,10 +16,10 @@ use crate::http::common::response::json;
 use crate::http::common::urls::node_urls;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes, path_param};
+use crate::metadata::routes::catalogue::audited;
 use crate::peers::call::PeerRequestError;
 use crate::query::remote::{CancelQuery, ListQueries};
 use crate::query::running::{QueryVisibility, RunningQueries, node_of_query};
-use crate::security::audit::AuditDetail;
 
 pub fn routes(running: RunningQueries) -> Routes {
     Routes::builder(RouteTrafficKind::Admin, running)
@@ -85,9 +85,5 @@ async fn cancel(running: RunningQueries, request: Request) -> Result<Response, R
     let query = cancelled.map_err(unconfirmed)?.ok_or_else(unknown)?;
     let RunningQueryReport { id, kind, principal, tenant, .. } = &query;
     let tenant = tenant.as_ref().map_or_else(|| "all tenants".to_owned(), |tenant| format!("tenant {tenant}"));
-    let mut response = json(StatusCode::OK, &query);
-    response
-        .extensions_mut()
-        .insert(AuditDetail(format!("cancel {kind} query {id} of {principal} on {tenant}").into()));
-    Ok(response)
+    Ok(audited(&query, format!("cancel {kind} query {id} of {principal} on {tenant}")))
 }
