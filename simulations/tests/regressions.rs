@@ -350,3 +350,12 @@ fn a_drain_does_not_rely_on_a_node_that_has_just_died() {
 fn a_working_cluster_with_half_of_its_members_decides_on_a_record_from_the_future() {
     assert_plan_passes("future-record-with-half-the-members.json");
 }
+
+/// Bug (seed 2541190): an older copy of a data directory restarted while its peers were down, so that its generation passed the one that
+/// they had seen, and they accepted it.
+///
+/// Fix: a node remembers which run each recent generation belongs to.
+#[test]
+fn an_older_copy_is_detected_although_it_restarts_before_it_reaches_a_peer() {
+    assert_plan_passes("older-copy-that-restarts.json");
+}

@@ -73,13 +73,14 @@ impl HandshakeState {
         let payload = (self.formation.hello(self.boot), announced);
         rmp_serde::encode::write(&mut bytes, &payload).expect("serializing plain data cannot fail");
         rmp_serde::encode::write(&mut bytes, self.formation.generations()).expect("serializing plain data cannot fail");
-        if cluster_version >= ClusterVersion::ACCESS {
-            rmp_serde::encode::write(&mut bytes, usage).expect("serializing plain data cannot fail");
-            rmp_serde::encode::write_named(&mut bytes, &announced.health).expect("serializing plain data cannot fail");
-        }
-        if cluster_version >= ClusterVersion::RECOVERY {
-            rmp_serde::encode::write(&mut bytes, &announced.retention).expect("serializing plain data cannot fail");
-        }
+        // A node that has just started does not know the cluster's version yet, and must show its runs anyway.
+        let (none, has_access) = (UsageReport::default(), cluster_version >= ClusterVersion::ACCESS);
+        let (usage, health) = if has_access { (usage, announced.health.as_ref()) } else { (&none, None) };
+        rmp_serde::encode::write(&mut bytes, usage).expect("serializing plain data cannot fail");
+        rmp_serde::encode::write_named(&mut bytes, &health).expect("serializing plain data cannot fail");
+        let retention = announced.retention.filter(|_| cluster_version >= ClusterVersion::RECOVERY);
+        let rest = (retention, &self.formation.generations().earlier);
+        rmp_serde::encode::write(&mut bytes, &rest).expect("serializing plain data cannot fail");
         bytes.into()
     }
 
@@ -110,8 +111,8 @@ impl HandshakeState {
         if !bytes.is_empty() {
             announced.health = rmp_serde::from_read(&mut bytes).map_err(decode_error)?;
         }
-        if !bytes.is_empty() {
-            announced.retention = rmp_serde::from_slice(bytes).map_err(decode_error)?;
+        if let Some(ages) = hello.ages.as_mut().filter(|_| !bytes.is_empty()) {
+            (announced.retention, ages.earlier) = rmp_serde::from_slice(bytes).map_err(decode_error)?;
         }
         if hello.node == from {
             Ok(DecodedHello { hello, announced, build, usage })
@@ -163,7 +164,9 @@ mod tests {
         assert!(received.hello.ages.is_some() && received.usage.is_empty());
         // Older builds omit the data directory generations from their handshake.
         let generations = rmp_serde::to_vec(&millpond_core::cluster::StaleDataDirDetector::default()).unwrap();
-        let shorter = &hello[..hello.len() - generations.len()];
+        // No usage, no health, and a pair of no retention and no runs.
+        let generations = [generations, vec![0x90, 0xc0, 0x92, 0xc0, 0x90]].concat();
+        let shorter = hello.strip_suffix(&generations[..]).unwrap();
         let received = read(shorter).hello;
         assert_eq!((received.node, received.ages), (NodeId(2), None));
         let later = VersionRange { oldest: 90, newest: 91 };

@@ -64,13 +64,20 @@ impl StoredDataDirGenerations {
     pub fn read(registry: &mut NodeMetadataFile) -> Result<Self, ActorError> {
         let Some(stored) = registry.generations()? else { return Ok(Self::default()) };
         let mut rest = &stored[..];
-        let counters = rmp_serde::from_read(&mut rest)?;
-        Ok(Self { replicas_as_of: if rest.is_empty() { None } else { rmp_serde::from_slice(rest)? }, ..counters })
+        let mut counters: Self = rmp_serde::from_read(&mut rest)?;
+        if !rest.is_empty() {
+            counters.replicas_as_of = rmp_serde::from_read(&mut rest)?;
+        }
+        if !rest.is_empty() {
+            counters.ages.earlier = rmp_serde::from_slice(rest)?;
+        }
+        Ok(counters)
     }
 
     /// Writes the data directory's generation counters and blocks until they are durable.
     pub fn write(&self, registry: &mut NodeMetadataFile) -> Result<(), ActorError> {
-        Ok(registry.set_generations(&[rmp_serde::to_vec(self)?, rmp_serde::to_vec(&self.replicas_as_of)?].concat())?)
+        let appended = [rmp_serde::to_vec(&self.replicas_as_of)?, rmp_serde::to_vec(&self.ages.earlier)?].concat();
+        Ok(registry.set_generations(&[rmp_serde::to_vec(self)?, appended].concat())?)
     }
 }
 

@@ -1,14 +1,17 @@
 //! Detects a data directory that was restored from an older copy.
 //!
 //! Each data directory has a generation number. Its node increments it at every start and every few seconds, and announces it to peers only
-//! once it is durable. Peers keep the highest value they have seen. If a node starts with a generation no higher than one its peers saw in
-//! an earlier run, its data directory was rolled back. It then lacks votes and records that it has acknowledged.
+//! once it is durable. Peers keep the highest value they have seen. Each generation belongs to one run of the node. If a peer saw it in
+//! another run than the node remembers, the data directory was rolled back. It then lacks votes and records that it has acknowledged.
 
 use std::collections::BTreeMap;
 
 use millpond_base::id::{BootId, DataDirId};
 use millpond_base::mutant;
 use serde::{Deserialize, Serialize};
+
+/// How many earlier runs a node remembers. An older copy is still detected if it restarts this often before it reaches a peer.
+const EARLIER_RUNS_MAX: usize = 32;
 
 /// The last value of a data directory's generation counter that its node announced to peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,14 +34,18 @@ pub struct StaleDataDirDetector {
     now: u64,
     /// The last generation that each peer announced, by its data directory.
     heard: BTreeMap<DataDirId, AnnouncedGeneration>,
+    /// The first generation of each recent run before this one, oldest first. It is stored and sent apart, where older builds ignore it.
+    #[serde(skip)]
+    pub earlier: Vec<AnnouncedGeneration>,
 }
 
 impl StaleDataDirDetector {
     /// Records a new start of the node's process and increments the generation counter.
     #[must_use]
-    pub fn start_incarnation(self, boot: BootId) -> Self {
-        let generation = self.now + 1;
-        Self { boot, began: generation, now: generation, heard: self.heard }
+    pub fn start_incarnation(mut self, boot: BootId) -> Self {
+        self.earlier.push(AnnouncedGeneration { boot: self.boot, age: self.began });
+        self.earlier.drain(..self.earlier.len().saturating_sub(EARLIER_RUNS_MAX));
+        Self { boot, began: self.now + 1, now: self.now + 1, ..self }
     }
 
     /// Returns the current value of the data directory's generation counter.
@@ -84,7 +91,9 @@ impl StaleDataDirDetector {
     /// Returns whether `announced`, a peer's record of this node's generation, proves that this process started from an older copy of its
     /// data directory.
     pub(super) fn is_stale(&self, announced: AnnouncedGeneration) -> bool {
-        !mutant!(OlderFolderAccepted) && announced.boot != self.boot && announced.age >= self.began
+        let runs = self.earlier.iter().copied().chain([AnnouncedGeneration { boot: self.boot, age: self.began }]);
+        let run = runs.rev().find(|run| run.age <= announced.age);
+        !mutant!(OlderFolderAccepted) && run.is_some_and(|run| run.boot != announced.boot)
     }
 
     /// Records the generation that a peer announced. Announcements may arrive out of order.
@@ -122,6 +131,17 @@ mod tests {
             restart(&copy, 3).incremented().incremented().incremented().is_stale(peer.last_seen(STORE).unwrap()),
             "a stale copy stays stale however long it runs"
         );
+    }
+
+    #[test]
+    fn a_stale_copy_is_detected_although_it_has_restarted_since() {
+        let (mut peer, first) = (StaleDataDirDetector::default(), restart(&StaleDataDirDetector::default(), 1));
+        let second = restart(&first, 2);
+        peer.observe(STORE, &second);
+        let seen = peer.last_seen(STORE).unwrap();
+        let restarted = |start| (3..20).fold(start, |detector, boot| restart(&detector, boot).incremented());
+        assert!(restarted(first).is_stale(seen));
+        assert!(!restarted(second).is_stale(seen));
     }
 
     #[test]
