@@ -83,16 +83,18 @@ impl SimNetwork {
     /// Connects a process to the network. If its node already has a connected process, the peers decide which one to keep.
     pub fn attach(&self, incarnation: &Arc<SimNodeProcess>, links: &PeerLinks) {
         if self.state().endpoints.contains_key(&incarnation.node) {
-            tokio::spawn(self.clone().attach_duplicate(Arc::clone(incarnation), links.clone()));
+            tokio::spawn(self.clone().attach_duplicate(Arc::clone(incarnation), links.clone(), false));
         } else {
             self.register(incarnation, links);
         }
     }
 
     /// Connects a second process with the same node id. As in the real transport, each peer probes the process that it is already connected
-    /// to, and rejects the new one if that responds.
-    async fn attach_duplicate(self, incarnation: Arc<SimNodeProcess>, links: PeerLinks) {
-        while incarnation.is_alive() {
+    /// to, and rejects the new one if that responds. A displaced process keeps dialling, and so is rejected in the same way.
+    async fn attach_duplicate(self, incarnation: Arc<SimNodeProcess>, links: PeerLinks, is_displaced: bool) {
+        let is_attached =
+            || self.state().endpoints.get(&incarnation.node).is_some_and(|(other, _)| Arc::ptr_eq(other, &incarnation));
+        while incarnation.is_alive() && !is_attached() {
             let ends = self.state().endpoints.clone();
             let reaches = |peer: &NodeId| {
                 self.is_reachable(incarnation.node, *peer) && self.is_reachable(*peer, incarnation.node)
@@ -102,7 +104,7 @@ impl SimNetwork {
                 let answered = matches!(timeout(RECONNECT_DELAY * 20, others.probe(incarnation.node)).await, Ok(Ok(_)));
                 let connected =
                     self.state().endpoints.contains_key(&incarnation.node) && others.is_connected(incarnation.node);
-                match DuplicateProcessDecision::of(connected, answered) {
+                match DuplicateProcessDecision::of(connected && !is_attached(), answered) {
                     DuplicateProcessDecision::Accept => {}
                     DuplicateProcessDecision::Duplicate => {
                         links.report_duplicate_process(
@@ -115,7 +117,7 @@ impl SimNetwork {
                     DuplicateProcessDecision::Wait => waits = true,
                 }
             }
-            if !waits {
+            if !waits && !is_displaced {
                 return self.register(&incarnation, &links);
             }
             sleep(RECONNECT_DELAY).await;
@@ -127,6 +129,7 @@ impl SimNetwork {
         let others: Vec<NodeId> = self.state().endpoints.keys().copied().collect();
         let before = self.state().endpoints.insert(incarnation.node, (Arc::clone(incarnation), links.clone()));
         if let Some(before) = before.filter(|(before, _)| before.is_alive()) {
+            tokio::spawn(self.clone().attach_duplicate(Arc::clone(&before.0), before.1.clone(), true));
             self.state().displaced.insert(incarnation.node, before);
         }
         for other in others {

@@ -359,3 +359,12 @@ fn a_working_cluster_with_half_of_its_members_decides_on_a_record_from_the_futur
 fn an_older_copy_is_detected_although_it_restarts_before_it_reaches_a_peer() {
     assert_plan_passes("older-copy-that-restarts.json");
 }
+
+/// Bug in the simulated network (seed 12684179): a clone lost its place to the restarted original while all peers were down. It never
+/// dialled again, so nothing told it to exit.
+///
+/// Fix: it keeps dialling, as the real connector does.
+#[test]
+fn a_clone_that_the_original_has_displaced_exits() {
+    assert_plan_passes("displaced-clone.json");
+}
