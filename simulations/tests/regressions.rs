@@ -368,3 +368,12 @@ fn an_older_copy_is_detected_although_it_restarts_before_it_reaches_a_peer() {
 fn a_clone_that_the_original_has_displaced_exits() {
     assert_plan_passes("displaced-clone.json");
 }
+
+/// Bug (seed 11084714): the first leader of a shard had a clock that was two days behind. Its idempotency keys expired with the next
+/// leader's first entry, so a retry was stored again.
+///
+/// Fix: a leader stamps entries with the cluster's time if its own is far behind.
+#[test]
+fn a_retry_is_recognized_after_a_leader_whose_clock_was_days_behind() {
+    assert_plan_passes("keys-dated-by-a-slow-clock.json");
+}

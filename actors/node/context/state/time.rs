@@ -76,12 +76,9 @@ impl ClusterTime {
 
     /// Records the shard time of a local replica, in nanoseconds.
     pub fn record_committed(&self, value: i64) {
-        if self.committed.borrow().is_none_or(|known| known.now() < value) {
-            self.committed.send_replace(Some(PeerClockReading {
-                value,
-                received: Instant::now(),
-                is_connected: false,
-            }));
+        if self.committed() < Some(value) {
+            let reading = PeerClockReading { value, received: Instant::now(), is_connected: false };
+            self.committed.send_replace(Some(reading));
         }
     }
 
@@ -98,13 +95,29 @@ impl ClusterTime {
         now.min(self.bounds(now).earliest.saturating_add(AHEAD_MAX))
     }
 
-    /// Returns the time by which a shard's leader acts, so that a single clock that is ahead expires no keys or records. With one replica,
-    /// a node can lead before it has heard another clock. It then continues from the committed time.
+    /// Returns the time by which a shard's leader acts. A single clock that is ahead expires no keys or records, and one that is behind
+    /// dates no key so early that it expires with the next entry. With one replica, a node can lead before it has heard another clock. It
+    /// then continues from the committed time.
     pub fn leader_time(&self, now: i64) -> i64 {
         if self.readings.borrow().is_empty() && !self.bounds(now).is_majority {
-            return now.min(self.committed.borrow().map_or(0, |committed| committed.now()));
+            return now.min(self.committed().unwrap_or(0));
         }
-        self.clamped_now(now)
+        let (clamped, estimate) = (self.clamped_now(now), self.estimate(now));
+        if estimate.saturating_sub(clamped) <= AHEAD_MAX {
+            return clamped;
+        }
+        // In a tie, the estimate may be a clock that is ahead. So it counts only as far as something else confirms it.
+        let reached = self.committed().max(self.recorded()).unwrap_or(0).max(self.remembered(now).earliest);
+        reached.clamp(clamped, estimate)
+    }
+
+    fn committed(&self) -> Option<i64> {
+        self.committed.borrow().map(|committed| committed.now())
+    }
+
+    /// Returns the time that the metadata group has recorded. Unlike that of a shard, it advances without writes.
+    fn recorded(&self) -> Option<i64> {
+        Some(self.accepted_retention()?.clock?.seen)
     }
 
     /// Returns the retention limits that the cluster has accepted, and the time that it has recorded.
@@ -145,12 +158,11 @@ impl ClusterTime {
     pub fn estimate(&self, now: i64) -> i64 {
         let time = self.bounds(now);
         let TimeBounds { earliest, latest, .. } = self.remembered(now);
-        let committed = self.committed.borrow().map(|committed| committed.now().saturating_sub(AHEAD_MAX));
-        // Shards commit no time while they are idle.
-        let recorded = || Some(self.accepted_retention()?.clock?.seen.saturating_sub(AHEAD_MAX));
         let is_tie = latest.saturating_sub(earliest) > AHEAD_MAX;
-        let is_between = |reached: Option<i64>| reached.is_some_and(|reached| (earliest..latest).contains(&reached));
-        let likely = if is_between(committed) || is_tie && is_between(recorded()) { latest } else { earliest };
+        let is_between =
+            |at: Option<i64>| at.is_some_and(|at| (earliest..latest).contains(&at.saturating_sub(AHEAD_MAX)));
+        let likely =
+            if is_between(self.committed()) || is_tie && is_between(self.recorded()) { latest } else { earliest };
         likely.clamp(time.earliest, time.latest)
     }
 
@@ -240,6 +252,28 @@ mod tests {
         assert_eq!(node_state.time().leader_time(60 * DAY), DAY + MINUTE);
         node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 2 * DAY, []));
         assert_eq!(node_state.time().leader_time(60 * DAY), 2 * DAY + MINUTE);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_does_not_follow_one_clock_that_is_behind() {
+        let node_state = one_of_three();
+        for peer in [2, 3] {
+            node_state.record_announcement(NodeId(peer), &NodeAnnouncement::new(true, 3 * DAY, []));
+        }
+        assert_eq!(node_state.time().leader_time(DAY), 3 * DAY);
+        node_state.peer_disconnected(NodeId(3));
+        assert_eq!(node_state.time().leader_time(DAY), 3 * DAY, "the lost node breaks the tie");
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, DAY, []));
+        assert_eq!(node_state.time().leader_time(3 * DAY), 3 * DAY, "the peer's clock is behind");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn of_two_clocks_a_leader_follows_the_later_only_up_to_the_committed_time() {
+        let node_state = one_of_three();
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 60 * DAY, []));
+        assert_eq!(node_state.time().leader_time(DAY), DAY);
+        node_state.time().record_committed(3 * DAY);
+        assert_eq!(node_state.time().leader_time(DAY), 3 * DAY);
     }
 
     #[tokio::test(start_paused = true)]

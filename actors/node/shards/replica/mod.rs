@@ -85,8 +85,8 @@ pub struct ReplicaArguments {
 }
 
 impl ReplicaArguments {
-    /// Returns the time that the leader stamps on Raft entries, in nanoseconds since the Unix epoch: the local clock, limited by those of
-    /// the peers.
+    /// Returns the time that the leader stamps on Raft entries, in nanoseconds since the Unix epoch: the local clock, corrected by those
+    /// of the peers.
     fn now(&self) -> i64 {
         self.node_state.time().leader_time(self.env.clock.now())
     }
