@@ -132,6 +132,14 @@ impl AcceptedRetention {
         }
         waiting
     }
+
+    /// Returns the record without the limits that are stricter than `wanted`. The leader still wants those, so they wait again from `now`.
+    #[must_use]
+    pub fn hold_back(self, wanted: RetentionLimits, now: i64) -> Self {
+        let pending = self.pending.or(Some((self.in_force, 0))).filter(|(limits, _)| limits.loosest(wanted) != *limits);
+        let pending = pending.map(|(limits, since)| (limits, since.max(now))).or(self.pending);
+        Self { in_force: self.in_force.loosest(wanted), pending, ..self }
+    }
 }
 
 /// A retention age for the streams that match a selector.
@@ -408,6 +416,15 @@ mod tests {
         for between in [limits(600, None), limits(5, None)] {
             assert_eq!(waiting.advance(between, 100, delay).advance(typo, 101, delay).pending, Some((typo, 101)));
         }
+    }
+
+    #[test]
+    fn a_node_with_looser_limits_takes_the_stricter_ones_out_of_force_and_restarts_their_wait() {
+        let limits = |age| RetentionLimits { age: Some(Duration::from_secs(age)), bytes: None };
+        let held = AcceptedRetention::at_once(limits(6)).hold_back(limits(600), 50);
+        assert_eq!((held.in_force, held.pending), (limits(600), Some((limits(6), 50))));
+        assert_eq!(held.hold_back(limits(600), 70).pending, Some((limits(6), 70)));
+        assert_eq!(held.hold_back(limits(6), 70), held);
     }
 
     const HOUR: i64 = 3_600 * SECOND;

@@ -185,12 +185,7 @@ impl Settings<'_> {
         let next = match recorder {
             Recorder::Leader => last.advance(wanted, now, delay),
             Recorder::Operator => last.advance(wanted, now, Duration::ZERO),
-            Recorder::Follower => {
-                // The leader still wants what is taken out of force, so that waits again.
-                let pending = last.pending.or(Some((last.in_force, 0))).filter(|(it, _)| it.loosest(wanted) != *it);
-                let pending = pending.map(|(limits, since)| (limits, since.max(self.restart_time()))).or(last.pending);
-                AcceptedRetention { in_force: last.in_force.loosest(wanted), pending, ..last }
-            }
+            Recorder::Follower => last.hold_back(wanted, self.restart_time()),
         };
         if let Some(jump) = next.pending_jump().filter(|_| last.pending_jump().is_none()) {
             let (seconds, wait_seconds) = (jump.skipped / 1_000_000_000, delay.as_secs());
