@@ -248,60 +248,48 @@ pub struct RoutesBuilder<S> {
     routes: Routes,
 }
 
+/// What a handler returns.
+pub trait Reply: Future<Output: IntoResponse> + Send + 'static {}
+
+impl<F: Future<Output: IntoResponse> + Send + 'static> Reply for F {}
+
+/// A function from the state and a request to a reply.
+pub trait Handler<S, F>: Fn(S, Request) -> F + Send + Sync + 'static {}
+
+impl<S, F, H: Fn(S, Request) -> F + Send + Sync + 'static> Handler<S, F> for H {}
+
 impl<S: Clone + Send + Sync + 'static> RoutesBuilder<S> {
     /// Adds a route for GET and HEAD.
     #[must_use]
-    pub fn get<F>(
-        self,
-        path: &'static str,
-        access: RequiredAccess,
-        handler: impl Fn(S, Request) -> F + Send + Sync + 'static,
-    ) -> Self
-    where
-        F: Future<Output: IntoResponse> + Send + 'static,
-    {
+    pub fn get<F: Reply>(self, path: &'static str, access: RequiredAccess, handler: impl Handler<S, F>) -> Self {
         self.route(&[Method::GET, Method::HEAD], path, access, handler)
     }
 
     #[must_use]
-    pub fn post<F>(
-        self,
-        path: &'static str,
-        access: RequiredAccess,
-        handler: impl Fn(S, Request) -> F + Send + Sync + 'static,
-    ) -> Self
-    where
-        F: Future<Output: IntoResponse> + Send + 'static,
-    {
+    pub fn post<F: Reply>(self, path: &'static str, access: RequiredAccess, handler: impl Handler<S, F>) -> Self {
         self.route(&[Method::POST], path, access, handler)
     }
 
     /// Adds a route for GET, HEAD and POST.
     #[must_use]
-    pub fn get_or_post<F>(
+    pub fn get_or_post<F: Reply>(
         self,
         path: &'static str,
         access: RequiredAccess,
-        handler: impl Fn(S, Request) -> F + Send + Sync + 'static,
-    ) -> Self
-    where
-        F: Future<Output: IntoResponse> + Send + 'static,
-    {
+        handler: impl Handler<S, F>,
+    ) -> Self {
         self.route(&[Method::GET, Method::HEAD, Method::POST], path, access, handler)
     }
 
     /// Adds a route for these methods.
     #[must_use]
-    pub fn route<F>(
+    pub fn route<F: Reply>(
         mut self,
         methods: &[Method],
         path: &'static str,
         access: RequiredAccess,
-        handler: impl Fn(S, Request) -> F + Send + Sync + 'static,
-    ) -> Self
-    where
-        F: Future<Output: IntoResponse> + Send + 'static,
-    {
+        handler: impl Handler<S, F>,
+    ) -> Self {
         let state = self.state.clone();
         let function =
             Box::new(move |request| handler(state.clone(), request).map(IntoResponse::into_response).boxed());
