@@ -122,6 +122,11 @@ impl Metrics {
         self.insert(name, help, ScrapeTimeMetric { kind: MetricType::Gauge, read: Box::new(read) });
     }
 
+    /// Like [`Self::gauge`], but for a counter.
+    pub fn counter(&self, name: &str, help: &'static str, read: impl Fn() -> u64 + Send + Sync + 'static) {
+        self.insert(name, help, ScrapeTimeMetric { kind: MetricType::Counter, read: Box::new(move || Some(read())) });
+    }
+
     /// Like [`Self::gauge`], but for a gauge or counter with labels.
     pub fn sampled<const N: usize>(
         &self,

@@ -15,9 +15,7 @@ use millpond_actors::runtime::metrics::{self, Metrics};
 use millpond_actors::runtime::supervision::{self, SupervisionTreeHandle};
 use millpond_agent::shipper::{Shipper, ShipperStatus};
 use millpond_client::{BreakerState, Client};
-use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -62,25 +60,6 @@ const GAUGES: [StatusMetric; 8] = [
     }),
 ];
 
-/// A counter that is read from the shipper at each scrape.
-struct StatusCounter(Arc<Shipper>, fn(&ShipperStatus) -> u64);
-
-impl std::fmt::Debug for StatusCounter {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("StatusCounter")
-    }
-}
-
-impl EncodeMetric for StatusCounter {
-    fn encode(&self, encoder: MetricEncoder<'_>) -> std::fmt::Result {
-        ConstCounter::new(self.1(&self.0.status())).encode(encoder)
-    }
-
-    fn metric_type(&self) -> MetricType {
-        MetricType::Counter
-    }
-}
-
 pub(super) struct Endpoint {
     listener: TcpListener,
     metrics: Metrics,
@@ -96,7 +75,8 @@ impl Endpoint {
     ) -> Arc<Self> {
         let metrics = Metrics::default();
         for (name, help, read) in COUNTERS {
-            metrics.insert(name, help, StatusCounter(Arc::clone(shipper), read));
+            let shipper = Arc::clone(shipper);
+            metrics.counter(name, help, move || read(&shipper.status()));
         }
         for (name, help, read) in GAUGES {
             let shipper = Arc::clone(shipper);
