@@ -18,17 +18,10 @@ use super::{ChunkProgress, ScanControlFn};
 use crate::ast::LabelGrouping;
 use crate::error::QueryError;
 use crate::partial::{CountTable, NameValuePairs};
-use crate::pipeline::{ColumnarPlan, ERROR, LogPipeline, PipelineInput, matches_any_name, visible_name};
+use crate::pipeline::{ColumnarPlan, ERROR, LogPipeline, PipelineInput, matches_any_name};
 use crate::plan::{CountQuery, EvalPoints, encode};
 use crate::range::PointRange;
 use crate::series::{SeriesIndex, key_of, pairs_of};
-
-/// Merges a record's stream labels and metadata into one label set. A field that collides with a label gets the suffix `_extracted`.
-pub fn merged_labels<'a>(labels: &'a Labels, metadata: impl Iterator<Item = (&'a str, &'a str)>) -> Labels {
-    let fields = metadata.map(|(name, value)| (visible_name(labels, name).into(), Box::from(value)));
-    let labels = labels.iter().map(|(name, value)| (Box::from(name), Box::from(value)));
-    Labels::new::<Box<str>, Box<str>>(labels.chain(fields))
-}
 
 /// Returns the labels of the group that a series belongs to.
 pub fn group_labels(grouping: &LabelGrouping, labels: &Labels) -> Labels {

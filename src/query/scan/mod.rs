@@ -28,7 +28,7 @@ mod windows;
 
 use std::sync::Arc;
 
-pub use count::{group_labels, merged_labels};
+pub use count::group_labels;
 pub(super) use list::is_internal_label;
 
 use super::ast::PipelineStage;

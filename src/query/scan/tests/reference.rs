@@ -1,6 +1,7 @@
 //! A naive reference implementation of query evaluation.
 
 use super::*;
+use crate::pipeline::visible_name;
 
 pub(super) type QueryTextWithPredicate<T> = (&'static str, fn(&T) -> bool);
 
@@ -156,7 +157,10 @@ pub(super) fn matrix(outcome: ResultData) -> Vec<(Labels, Vec<(u32, f64)>)> {
 }
 
 pub(super) fn all_labels(record: &ResultRecord) -> Labels {
-    merged_labels(&record.labels, record.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+    let fields =
+        record.metadata.iter().map(|(name, value)| (visible_name(&record.labels, name).into(), value.as_str().into()));
+    let labels = record.labels.iter().map(|(name, value)| (name.into(), value.into()));
+    Labels::new::<Box<str>, Box<str>>(labels.chain(fields))
 }
 
 /// Returns the key-value pairs of a logfmt line.
