@@ -135,6 +135,8 @@ impl StorageHandle {
             let (name, bytes) = wanted.encode(epoch, index);
             if intact.is_none() {
                 store.put(descriptions.object(&name), bytes).await?;
+                // If the share was unmounted meanwhile, the description is only in its mount point.
+                self.own_tier(TierUse::Check).await?;
                 names = descriptions.names().await?;
             }
             let current = current_name(&names);
