@@ -106,7 +106,7 @@ const NODE: &[Rule] = &[
         "context context::messages context::state peers::call peers::links runtime::env runtime::metrics \
          runtime::supervision shards tier",
     ),
-    ("security::audit", "ingest runtime::env runtime::metrics runtime::supervision"),
+    ("security::audit", "context::state ingest runtime::env runtime::metrics runtime::supervision"),
     ("alerts", "context ingest metadata peers::call query runtime::env runtime::metrics runtime::supervision"),
     ("http::error", "query security::audit"),
     ("kafka", "context context::messages metadata peers::call query runtime::metrics runtime::supervision"),

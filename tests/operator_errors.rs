@@ -228,7 +228,8 @@ async fn a_host_that_reuses_a_node_id_does_not_lock_out_the_real_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_a_wrong_clock_accepts_valid_records_and_is_reported() {
-    let mut world = TestCluster::prepare(3, "");
+    let rule = "[[retention.rules]]\nselector = '{app=\"brief\"}'\nage = '1m'\n";
+    let mut world = TestCluster::prepare_with(3, "", rule);
     world.shift_clock(3, -11 * 60);
     world.start_all().await;
     let record = format!("{{\"timestamp\":{},\"line\":\"on time\",\"labels\":{{\"app\":\"shop\"}}}}\n", now());
@@ -240,4 +241,8 @@ async fn a_node_with_a_wrong_clock_accepts_valid_records_and_is_reported() {
     assert!(date.timestamp().as_second() > asked / 1_000_000_000 - 600, "{date} must not be by the node's own clock");
     let list = world.run(&["node", "list", "--node", &world.url(1)]).await;
     assert!(list.lines().any(|line| line.starts_with("node 3: ") && line.contains("clock")), "{list}");
+
+    let old = serde_json::json!({ "timestamp": now() - 300_000_000_000, "line": "old", "labels": { "app": "brief" } });
+    assert_eq!(world.post(1, "/api/v1/records", "application/x-ndjson", old.to_string()).await.status, StatusCode::OK);
+    assert_eq!(world.query(3, r#"{app=~".+"}"#).await, ["on time"], "a rule hides by the cluster's time");
 }

@@ -74,7 +74,7 @@ async fn lead(
     let (mut memory, mut storing) = (context.memory.requests.empty_reservation(), pin!(Fuse::terminated()));
     let mut event = first;
     loop {
-        let wall = context.state.time().clamped_now(context.env.clock.now());
+        let wall = context.now();
         let now = Now { elapsed: began.elapsed(), wall, removal: context.state.time().without_jumps(wall) };
         let is_tick = matches!(event, Event::Tick);
         for effect in coordinator.handle(now, event) {

@@ -70,11 +70,6 @@ impl KafkaHandle {
         vec![coordinator::spec(self)]
     }
 
-    /// Returns the time, within the bounds of the other nodes' clocks.
-    pub fn now(&self) -> i64 {
-        self.context.state.time().clamped_now(self.context.env.clock.now())
-    }
-
     /// Returns `None` if this node is not the coordinator, or stops being it before it responds.
     async fn call<T>(&self, message: impl FnOnce(oneshot::Sender<T>) -> CoordinatorMessage) -> Option<T> {
         let (reply, response) = oneshot::channel();
@@ -106,7 +101,7 @@ impl KafkaHandle {
 
     /// Returns the topics that have recent records, without the feeds.
     pub async fn topics(&self, scope: QueryScope) -> Result<Vec<String>, QueryError> {
-        let start = self.now().saturating_sub_unsigned(limits::KAFKA_TOPICS_LISTED_FOR.as_nanos() as u64);
+        let start = self.context.now().saturating_sub_unsigned(limits::KAFKA_TOPICS_LISTED_FOR.as_nanos() as u64);
         let query = Query::streams(StreamsResultKind::Values(TOPIC_LABEL.to_owned()), &[], start, i64::MAX)?;
         let texts = |data| if let ResultData::Texts(texts) = data { texts } else { Vec::new() };
         self.queries.evaluate(QueryRequest::complete(query, scope), texts).await

@@ -201,8 +201,7 @@ impl ShardReaderFactory {
     }
 
     fn hidden_by(&self, age: Option<Duration>, scope: &QueryScope) -> Vec<HiddenRecordsFilter> {
-        let now = self.context.state.time().clamped_now(self.context.env.clock.now());
-        let rules = self.context.settings().rules(|tenant| reads(scope, tenant));
+        let (rules, now) = (self.context.settings().rules(|tenant| reads(scope, tenant)), self.context.now());
         RetentionPolicy { age, shard_bytes: None, rules }.hidden(now).into_iter().chain(scope.hidden()).collect()
     }
 

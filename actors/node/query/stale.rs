@@ -36,13 +36,7 @@ impl StaleRead {
         let as_of = context.replicas_as_of();
         let lacks = as_of.map_or_else(
             || "cannot tell how far behind they are".to_owned(),
-            |time| {
-                format!(
-                    "may lack records written after {:.0} ({} ago)",
-                    to_rfc3339(time),
-                    age(context.env.clock.now(), time)
-                )
-            },
+            |time| format!("may lack records written after {:.0} ({} ago)", to_rfc3339(time), age(context.now(), time)),
         );
         let notice = format!(
             "stale result: node {} read only its own replicas and {lacks}; it applies only the deletes that it knows",

@@ -90,34 +90,17 @@ impl ClusterTime {
         });
     }
 
-    /// Returns `now`, limited to slightly past the median clock of the cluster.
-    pub fn clamped_now(&self, now: i64) -> i64 {
-        now.min(self.bounds(now).earliest.saturating_add(AHEAD_MAX))
-    }
-
-    /// Returns the time by which a shard's leader acts. A single clock that is ahead expires no keys or records, and one that is behind
-    /// dates no key so early that it expires with the next entry. With one replica, a node can lead before it has heard another clock. It
-    /// then continues from the committed time.
+    /// Returns the time by which a shard's leader dates entries and expires keys and records. With one replica, a node can lead before it
+    /// has heard another clock. It then continues from the committed time.
     pub fn leader_time(&self, now: i64) -> i64 {
         if self.readings.borrow().is_empty() && !self.bounds(now).is_majority {
             return now.min(self.committed().unwrap_or(0));
         }
-        let (clamped, estimate) = (self.clamped_now(now), self.estimate(now));
-        if estimate.saturating_sub(clamped) <= AHEAD_MAX {
-            return clamped;
-        }
-        // In a tie, the estimate may be a clock that is ahead. So it counts only as far as something else confirms it.
-        let reached = self.committed().max(self.recorded()).unwrap_or(0).max(self.remembered(now).earliest);
-        reached.clamp(clamped, estimate)
+        self.agreed(now)
     }
 
     fn committed(&self) -> Option<i64> {
         self.committed.borrow().map(|committed| committed.now())
-    }
-
-    /// Returns the time that the metadata group has recorded. Unlike that of a shard, it advances without writes.
-    fn recorded(&self) -> Option<i64> {
-        Some(self.accepted_retention()?.clock?.seen)
     }
 
     /// Returns the retention limits that the cluster has accepted, and the time that it has recorded.
@@ -158,11 +141,13 @@ impl ClusterTime {
     pub fn estimate(&self, now: i64) -> i64 {
         let time = self.bounds(now);
         let TimeBounds { earliest, latest, .. } = self.remembered(now);
-        let is_tie = latest.saturating_sub(earliest) > AHEAD_MAX;
+        // Shards commit no time while they are idle.
+        let recorded = || Some(self.accepted_retention()?.clock?.seen);
+        // A stored time may be `AHEAD_MAX` past a clock that has itself drifted.
         let is_between =
-            |at: Option<i64>| at.is_some_and(|at| (earliest..latest).contains(&at.saturating_sub(AHEAD_MAX)));
-        let likely =
-            if is_between(self.committed()) || is_tie && is_between(self.recorded()) { latest } else { earliest };
+            |at: Option<i64>| at.is_some_and(|at| (earliest..latest).contains(&at.saturating_sub(2 * AHEAD_MAX)));
+        let is_tie = latest.saturating_sub(earliest) > AHEAD_MAX;
+        let likely = if is_tie && (is_between(self.committed()) || is_between(recorded())) { latest } else { earliest };
         likely.clamp(time.earliest, time.latest)
     }
 
@@ -228,19 +213,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_clock_that_jumps_is_clamped_to_a_minute_past_the_median() {
+    async fn a_clock_counts_only_up_to_a_minute_past_the_median() {
         let node_state = node_state();
-        assert_eq!(node_state.time().clamped_now(5 * DAY), 5 * DAY, "a single node follows its own clock");
+        assert_eq!(node_state.time().agreed(5 * DAY), 5 * DAY, "a single node follows its own clock");
         for peer in [2, 3] {
             node_state.record_announcement(NodeId(peer), &NodeAnnouncement::new(true, DAY, []));
         }
-        assert_eq!(node_state.time().clamped_now(DAY + MINUTE / 2), DAY + MINUTE / 2);
-        assert_eq!(node_state.time().clamped_now(3 * DAY), DAY + MINUTE, "its own clock jumped by two days");
+        assert_eq!(node_state.time().agreed(DAY + MINUTE / 2), DAY + MINUTE / 2);
+        assert_eq!(node_state.time().agreed(3 * DAY), DAY, "its own clock jumped by two days");
         tokio::time::advance(Duration::from_secs(60)).await;
-        assert_eq!(node_state.time().clamped_now(3 * DAY), DAY + 2 * MINUTE, "the peers' clocks advance");
+        assert_eq!(node_state.time().agreed(3 * DAY), DAY + MINUTE, "the peers' clocks advance");
         node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 9 * DAY, []));
         node_state.record_announcement(NodeId(3), &NodeAnnouncement::new(true, DAY, []));
-        assert_eq!(node_state.time().clamped_now(DAY), DAY, "a peer's clock jumped");
+        assert_eq!(node_state.time().agreed(DAY), DAY, "a peer's clock jumped");
     }
 
     #[tokio::test(start_paused = true)]
@@ -251,7 +236,7 @@ mod tests {
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!(node_state.time().leader_time(60 * DAY), DAY + MINUTE);
         node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 2 * DAY, []));
-        assert_eq!(node_state.time().leader_time(60 * DAY), 2 * DAY + MINUTE);
+        assert_eq!(node_state.time().leader_time(60 * DAY), 2 * DAY);
     }
 
     #[tokio::test(start_paused = true)]
@@ -268,12 +253,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn of_two_clocks_a_leader_follows_the_later_only_up_to_the_committed_time() {
+    async fn a_committed_time_that_is_slightly_ahead_does_not_vouch_for_a_clock_that_is_far_ahead() {
         let node_state = one_of_three();
-        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 60 * DAY, []));
-        assert_eq!(node_state.time().leader_time(DAY), DAY);
-        node_state.time().record_committed(3 * DAY);
-        assert_eq!(node_state.time().leader_time(DAY), 3 * DAY);
+        node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, DAY, []));
+        node_state.time().record_committed(DAY + MINUTE + MINUTE / 6);
+        assert_eq!(node_state.time().leader_time(10 * DAY), DAY);
     }
 
     #[tokio::test(start_paused = true)]
@@ -369,12 +353,12 @@ mod tests {
             node_state.peer_disconnected(NodeId(peer));
         }
         tokio::time::advance(Duration::from_secs(60)).await;
-        assert_eq!(node_state.time().clamped_now(3 * DAY), DAY + 2 * MINUTE);
+        assert_eq!(node_state.time().agreed(3 * DAY), DAY + MINUTE);
         assert_eq!(
             node_state.time().bounds(3 * DAY),
             TimeBounds { earliest: DAY + MINUTE, latest: 3 * DAY, is_majority: false }
         );
         node_state.record_announcement(NodeId(2), &NodeAnnouncement::new(true, 3 * DAY, []));
-        assert_eq!(node_state.time().clamped_now(3 * DAY), 3 * DAY, "a connected majority overrides old readings");
+        assert_eq!(node_state.time().agreed(3 * DAY), 3 * DAY, "a connected majority overrides old readings");
     }
 }

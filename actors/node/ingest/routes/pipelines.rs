@@ -71,7 +71,7 @@ async fn put(context: NodeContext, request: Request) -> Result<Response, Request
         compile(&context.env, source.clone()).await.ok_or_else(|| unavailable("the worker thread failed"))?;
     let kinds: Vec<_> = compiled.map_err(RequestError::bad_request)?.kinds().collect();
     let detail = format!("apply the pipeline of tenant {tenant}: {}", kinds.join(", "));
-    change(&context, tenant, Some(StoredPipeline { source, author, changed_at: context.env.clock.now() }), detail).await
+    change(&context, tenant, Some(StoredPipeline { source, author, changed_at: context.now() }), detail).await
 }
 
 async fn delete(context: NodeContext, request: Request) -> Result<Response, RequestError> {

@@ -150,7 +150,7 @@ impl Consumer {
                 break;
             }
         }
-        let (mut cursors, now, base) = (response.cursors.into_iter(), self.port.kafka.now(), self.base);
+        let (mut cursors, now, base) = (response.cursors.into_iter(), self.port.kafka.context.now(), self.base);
         map_topics(request.topics, |_, FetchPosition { partition, .. }| {
             match cursors.next().expect("each partition has a cursor") {
                 Ok(Cursor { sent_through, next, end, mut batches, .. }) => {

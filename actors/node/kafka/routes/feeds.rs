@@ -55,7 +55,7 @@ pub(super) async fn put(kafka: KafkaHandle, request: Request) -> Result<Response
     parse(&query)?;
     Feed::parse(&query).map_err(RequestError::bad_request)?;
     let object = Feed::object_name(&tenant, &name);
-    let feed = Feed { tenant, name, query, author: principal.name.to_string(), changed_at: kafka.now() };
+    let feed = Feed { tenant, name, query, author: principal.name.to_string(), changed_at: kafka.context.now() };
     let before = upgraded_cluster(&kafka.context, ClusterVersion::KAFKA, "feeds").await?;
     let existed = before.catalogue().get::<Feed>(&object).map_err(unavailable)?.is_some();
     let decide =

@@ -19,6 +19,7 @@ use millpond_core::protocol::{ContentEncoding, DecodeOptions, ProtocolError, Req
 use prometheus_client::metrics::counter::Counter;
 use serde_json::json;
 
+use crate::context::state::NodeState;
 use crate::ingest::{IngestAdmission, IngestStatus, RetryDetection, SubmissionContent};
 use crate::runtime::env::Env;
 use crate::runtime::metrics::Metrics;
@@ -77,17 +78,18 @@ pub enum AuditMessage {
 pub struct AuditHandle {
     writer: ActorAddress<AuditMessage>,
     env: Env,
+    node_state: NodeState,
     waiting: Arc<AtomicUsize>,
     dropped: Counter,
 }
 
 impl AuditHandle {
-    pub fn new(writer: ActorAddress<AuditMessage>, env: Env, metrics: &Metrics) -> Self {
+    pub fn new(writer: ActorAddress<AuditMessage>, env: Env, node_state: NodeState, metrics: &Metrics) -> Self {
         let dropped = metrics.add(
             "audit_dropped_events",
-            "Audit events that were dropped because too many waited or their actor restarted",
+            "Audit events that were dropped because too many waited, their actor restarted or they were rejected",
         );
-        Self { writer, env, waiting: Arc::default(), dropped }
+        Self { writer, env, node_state, waiting: Arc::default(), dropped }
     }
 
     pub fn writer(&self) -> &ActorAddress<AuditMessage> {
@@ -111,10 +113,12 @@ impl AuditHandle {
     }
 
     fn record(&self, outcome: AuditEvent) {
+        // A record that a wrong clock has dated would be rejected.
+        let now = self.node_state.time().agreed(self.env.clock.now());
         if self.waiting.fetch_add(1, Ordering::Relaxed) >= limits::AUDIT_WAITING_MAX {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
             self.dropped.inc();
-        } else if self.writer.cast(AuditMessage::Event(self.env.clock.now(), outcome)).is_err() {
+        } else if self.writer.cast(AuditMessage::Event(now, outcome)).is_err() {
             self.dropped.inc();
         }
     }
@@ -232,7 +236,8 @@ impl AuditWriterState {
         let Some((key, body)) = self.sending.clone() else { return };
         let Ok(charge) = self.arguments.admission.admit(body.len()) else { return };
         self.in_flight = true;
-        let admission = self.arguments.admission.clone();
+        let (admission, dropped) = (self.arguments.admission.clone(), self.arguments.audit.dropped.clone());
+        let records = body.iter().filter(|byte| **byte == b'\n').count();
         myself.cast_when(async move {
             let content = SubmissionContent::Client {
                 tenant: AUDIT_TENANT.into(),
@@ -250,6 +255,10 @@ impl AuditWriterState {
                     | IngestStatus::TimedOut
                     | IngestStatus::Malformed(ProtocolError::RateLimited { .. } | ProtocolError::OutOfMemory)
             );
+            if !again {
+                let stored = if matches!(result.status, IngestStatus::Stored) { result.accepted } else { 0 };
+                dropped.inc_by(records.saturating_sub(stored) as u64);
+            }
             AuditMessage::Sent(!again)
         });
     }

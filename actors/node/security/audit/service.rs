@@ -8,7 +8,8 @@ use crate::service::NodeService;
 
 /// Creates the handle through which audit events are recorded.
 pub fn handle(context: &NodeContext) -> AuditHandle {
-    AuditHandle::new(context.tree.register("audit", Some(ROOT)), context.env.clone(), &context.metrics)
+    let writer = context.tree.register("audit", Some(ROOT));
+    AuditHandle::new(writer, context.env.clone(), context.state.clone(), &context.metrics)
 }
 
 pub fn service(context: &NodeContext, audit: &AuditHandle, admission: &IngestAdmission) -> NodeService {

@@ -29,7 +29,7 @@ impl ReplicaState {
         if !self.ingests() || !self.ticks.is_multiple_of(limits::PUBLISH_TICKS) {
             return;
         }
-        let now = self.arguments.node_state.time().clamped_now(self.arguments.env.clock.now());
+        let now = self.arguments.node_state.time().agreed(self.arguments.env.clock.now());
         let leads = core.role() == RaftRole::Leader;
         let idle = self.recency.check(now, leads, core.applied(), core.last_index()).unwrap_or(0);
         // Every write that was acknowledged before an entry got its stamp precedes that entry. A stamp from the future proves nothing.
