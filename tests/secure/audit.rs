@@ -112,6 +112,19 @@ async fn the_audit_log_is_written_only_by_nodes_read_only_on_request_and_free_of
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_clock_is_ahead_loses_no_audit_record() {
+    let mut world = TestCluster::prepare_secure(3);
+    world.shift_clock(1, 2 * 3_600);
+    world.start_all().await;
+    wait_until("node 1 knows that its clock is wrong", WAIT_TIMEOUT, async || {
+        let member = world.member(1, 1).await?;
+        member.clock_skew_warning().map(drop).ok_or_else(|| format!("{member:?}"))
+    })
+    .await;
+    check_changes_and_refusals_are_recorded(&world).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_listener_for_the_audit_tenant_does_not_start() {
     let dir = tempfile::tempdir().unwrap();
     let listener = "listeners = [{ protocol = 'syslog-udp', address = '127.0.0.1:0', tenant = 'audit' }]";
