@@ -126,14 +126,11 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         }
         Command::Detach { url, accept_data_loss, change } => {
             let danger = format!("This cluster will no longer read the records in {url}, or delete any there.");
-            change
-                .send(
-                    &danger,
-                    "/api/v1/stores/detach",
-                    json!({ "url": url.as_str(), "accept_data_loss": accept_data_loss }),
-                )
-                .await?;
-            say!("this cluster no longer uses {url}")?;
+            let body = json!({ "url": url.as_str(), "accept_data_loss": accept_data_loss });
+            change.send(&danger, "/api/v1/stores/detach", body).await?;
+            say!(
+                "this cluster no longer uses {url}; deletes do not reach it, so restoring or attaching it brings their records back"
+            )?;
         }
         Command::Expire(change) => {
             let danger = "This removes the records beyond the retention limits for good; `millpond doctor` says what waits. Kafka's \
