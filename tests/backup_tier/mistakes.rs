@@ -444,7 +444,10 @@ async fn a_delete_waits_for_an_unmounted_backup_store_and_removes_a_killed_uploa
     assert!(source.refused_backup().await.contains("Mount the right one"));
     source.delete_marked().await;
     let waits = |request: &DeleteReport| matches!(&request.waiting[..], [why] if why.contains("Mount the right one"));
-    source.wait_for_request("only the store delays the request", waits).await;
+    let request = source.wait_for_request("only the store delays the request", waits).await;
+    assert_eq!(request.backups, None, "an empty mount point must not pass for a store without backups");
+    let doctor = source.world.command(&["doctor", "--node", &source.world.url(1)]).await;
+    assert!(String::from_utf8_lossy(&doctor.stdout).contains("the latest attempt failed"), "{doctor:?}");
     // This fails unless the mount point is still empty.
     fs::rename(&share, &mount).unwrap();
     source.wait_for_request("the request is done", is_done).await;

@@ -281,7 +281,15 @@ pub(super) async fn holders_here(
     let ancestors = ancestors(state.catalogue()).map_err(|error| error.to_string())?;
     let read = async {
         let store = locations::open(context, url).await?;
-        horizons(&store, cluster, ancestors).await.map_err(|error| error.to_string())
+        let backups = horizons(&store, cluster, ancestors).await.map_err(|error| error.to_string())?;
+        if backups.is_empty() {
+            // It may be an empty mount point.
+            BackupLocation::new(url, context.env.node)
+                .check(context, &store)
+                .await
+                .map_err(|error| error.to_string())?;
+        }
+        Ok::<_, String>(backups)
     };
     let backups = timeout(limits::BACKUP_HOLDERS_DEADLINE, read).await.map_err(|_| "it did not respond in time")??;
     let holders = |(id, version): &(String, RaftIndex)| {
