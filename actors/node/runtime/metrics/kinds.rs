@@ -91,46 +91,40 @@ impl Drop for GaugeGuard {
     }
 }
 
-/// A gauge or counter without labels that is read at each scrape.
-pub(super) struct ScrapeTimeMetric<T> {
-    pub(super) kind: MetricType,
-    pub(super) read: Box<dyn Fn() -> Option<T> + Send + Sync>,
+/// A gauge or counter that is read at each scrape.
+pub(super) struct ScrapeTimeMetric {
+    kind: MetricType,
+    encode: Box<dyn Fn(MetricEncoder<'_>) -> fmt::Result + Send + Sync>,
 }
 
-impl<T> fmt::Debug for ScrapeTimeMetric<T> {
+impl ScrapeTimeMetric {
+    pub(super) fn plain<T>(kind: MetricType, read: impl Fn() -> Option<T> + Send + Sync + 'static) -> Self
+    where
+        T: EncodeGaugeValue + EncodeCounterValue,
+    {
+        Self { kind, encode: Box::new(move |to| read().map_or(Ok(()), |value| encode_sample(to, kind, value))) }
+    }
+
+    pub(super) fn labelled<const N: usize>(
+        kind: MetricType,
+        read: impl Fn() -> Vec<MetricSample<N>> + Send + Sync + 'static,
+    ) -> Self {
+        let encode = move |mut to: MetricEncoder<'_>| {
+            read().iter().try_for_each(|(labels, value)| encode_sample(to.encode_family(labels)?, kind, *value))
+        };
+        Self { kind, encode: Box::new(encode) }
+    }
+}
+
+impl fmt::Debug for ScrapeTimeMetric {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ScrapeTimeMetric")
     }
 }
 
-impl<T: EncodeGaugeValue + EncodeCounterValue> EncodeMetric for ScrapeTimeMetric<T> {
+impl EncodeMetric for ScrapeTimeMetric {
     fn encode(&self, encoder: MetricEncoder<'_>) -> fmt::Result {
-        (self.read)().map_or(Ok(()), |value| encode_sample(encoder, self.kind, value))
-    }
-
-    fn metric_type(&self) -> MetricType {
-        self.kind
-    }
-}
-
-/// A gauge or counter with labels that is read at each scrape.
-pub(super) struct ScrapeTimeMetricFamily<const N: usize> {
-    pub(super) kind: MetricType,
-    pub(super) read: Box<dyn Fn() -> Vec<MetricSample<N>> + Send + Sync>,
-}
-
-impl<const N: usize> fmt::Debug for ScrapeTimeMetricFamily<N> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ScrapeTimeMetricFamily")
-    }
-}
-
-impl<const N: usize> EncodeMetric for ScrapeTimeMetricFamily<N> {
-    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        for (labels, value) in (self.read)() {
-            encode_sample(encoder.encode_family(&labels)?, self.kind, value)?;
-        }
-        Ok(())
+        (self.encode)(encoder)
     }
 
     fn metric_type(&self) -> MetricType {

@@ -18,8 +18,8 @@ use prometheus_client::encoding::text::{encode, encode_registry};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{Metric, Registry};
 
+use self::kinds::ScrapeTimeMetric;
 pub use self::kinds::{CounterFamily, DurationHistogram, GaugeGuard, MetricSample, OptionalGauge};
-use self::kinds::{ScrapeTimeMetric, ScrapeTimeMetricFamily};
 
 /// The content type of [`Metrics::encode`].
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -77,7 +77,7 @@ impl Default for Metrics {
         };
         for (name, help, kind, read) in process::METRICS {
             registered.describe(name.to_owned(), help, kind);
-            registered.process.register(name, help, ScrapeTimeMetric { kind, read: Box::new(read) });
+            registered.process.register(name, help, ScrapeTimeMetric::plain(kind, read));
         }
         Self { sets: RwLock::default(), registered: RwLock::new(registered) }
     }
@@ -119,12 +119,12 @@ impl Metrics {
     ///
     /// `read` must not block. It must not own this registry, even through the node's context, or neither would ever be freed.
     pub fn gauge(&self, name: &str, help: &'static str, read: impl Fn() -> Option<u64> + Send + Sync + 'static) {
-        self.insert(name, help, ScrapeTimeMetric { kind: MetricType::Gauge, read: Box::new(read) });
+        self.insert(name, help, ScrapeTimeMetric::plain(MetricType::Gauge, read));
     }
 
     /// Like [`Self::gauge`], but for a counter.
     pub fn counter(&self, name: &str, help: &'static str, read: impl Fn() -> u64 + Send + Sync + 'static) {
-        self.insert(name, help, ScrapeTimeMetric { kind: MetricType::Counter, read: Box::new(move || Some(read())) });
+        self.insert(name, help, ScrapeTimeMetric::plain(MetricType::Counter, move || Some(read())));
     }
 
     /// Like [`Self::gauge`], but for a gauge or counter with labels.
@@ -135,7 +135,7 @@ impl Metrics {
         kind: MetricType,
         read: impl Fn() -> Vec<MetricSample<N>> + Send + Sync + 'static,
     ) {
-        self.insert(name, help, ScrapeTimeMetricFamily { kind, read: Box::new(read) });
+        self.insert(name, help, ScrapeTimeMetric::labelled(kind, read));
     }
 
     /// Lists all metric families by name. Unlike a scrape, this includes labelled families that have no sample yet.
