@@ -198,23 +198,21 @@ fn backups(seen: &Observations) -> Option<Finding> {
     let ended = seen.responding().filter_map(|(_, node)| node.status.backup.last.as_ref());
     // The ID of a backup starts with its start time.
     let failure = ended.max_by_key(|backup| &backup.id).and_then(|backup| backup.error.as_ref());
+    let scheduler = seen.responding().find(|(_, node)| node.status.backup.schedule.is_some());
+    if scheduler.is_none() && failure.is_none() {
+        return age.is_none_or(|age| age > UNSCHEDULED_BACKUP_AGE_MAX).then(|| {
+            Check::Backups
+                .warning(format!("{made}, and none is scheduled"))
+                .fix("Add `[backup]` to the cluster file, or run `millpond backup run` regularly.", SECTION)
+        });
+    }
+    let is_stale = scheduler.is_some_and(|(_, node)| {
+        let every = node.duration_setting("backup", "every").unwrap_or(limits::BACKUP_EVERY);
+        age.unwrap_or(node.status.seconds) > 2.0 * every.as_secs_f64()
+    });
+    let problem = failure.map(|error| format!("{made}, and the latest attempt failed: {error}"));
     let problem =
-        failure.map_or_else(|| made.clone(), |error| format!("{made}, and the latest attempt failed: {error}"));
-    let problem = match seen.responding().find(|(_, node)| node.status.backup.schedule.is_some()) {
-        Some((_, scheduler)) => {
-            let every = scheduler.duration_setting("backup", "every").unwrap_or(limits::BACKUP_EVERY);
-            let is_stale = age.unwrap_or(scheduler.status.seconds) > 2.0 * every.as_secs_f64();
-            if is_stale { Check::Backups.error(problem) } else { failure.map(|_| Check::Backups.warning(problem))? }
-        }
-        None if failure.is_some() => Check::Backups.warning(problem),
-        None => {
-            return age.is_none_or(|age| age > UNSCHEDULED_BACKUP_AGE_MAX).then(|| {
-                Check::Backups
-                    .warning(format!("{made}, and none is scheduled"))
-                    .fix("Add `[backup]` to the cluster file, or run `millpond backup run` regularly.", SECTION)
-            });
-        }
-    };
+        if is_stale { Check::Backups.error(problem.unwrap_or(made)) } else { Check::Backups.warning(problem?) };
     Some(problem.fix("Make sure that every node can write to the store, then try `millpond backup run`.", SECTION))
 }
 
