@@ -165,6 +165,27 @@ async fn a_rolled_back_cluster_adopts_a_store_only_with_a_decision_on_the_delete
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn adopting_a_backup_store_locks_a_copy_out_at_once_and_names_the_latest_backup() {
+    let swap = |data: &Path, settings: String| {
+        let [other, between] = ["old", "between"].map(|extension| data.with_extension(extension));
+        [(data, &*between), (&other, data), (&between, &other)]
+            .iter()
+            .for_each(|(from, to)| fs::rename(from, to).unwrap());
+        settings
+    };
+    let mut source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    source.restart(keep_copy).await;
+    let (by_copy, _) = source.back_up(1, "backups").await;
+    source.restart(swap).await;
+    let adopt = ["store", "adopt", &url(&source.path("backups")), "-y", "--node", &source.world.url(1)];
+    let adopted = source.world.run(&adopt).await;
+    assert!(adopted.contains(&format!("the latest backup is {by_copy}")), "{adopted}");
+    source.restart(swap).await;
+    assert!(source.refused_backup().await.contains("a copy of this cluster has used it"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_is_taken_over_after_a_rollback_can_be_cancelled_for_the_backups_too() {
     let mut source = Source::start(1, "1h").await;
     let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);

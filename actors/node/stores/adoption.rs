@@ -14,7 +14,8 @@ use millpond_core::recovery::foreign_deletes;
 
 use super::StoreChangeError::{Refused, Unavailable};
 use super::{Outcome, hidden_deletes};
-use crate::backup::{locations, peer, rollback};
+use crate::backup::locations::{self, BackupLocation};
+use crate::backup::{peer, rollback};
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::fence_all;
 use crate::runtime::env::store::ObjectStore;
@@ -46,22 +47,26 @@ async fn records_beyond(store: &dyn ObjectStore, directory: ClusterId, ends: &[u
 
 impl StorageHandle {
     /// Makes this cluster the store's owner. After a rollback, which may have lost a cancellation, the open delete requests get a new grace
-    /// period. Returns a summary of each request that ever got one.
-    pub async fn adopt_store(&self, url: &BackupStoreUrl, request: &AdoptRequest) -> Outcome<Vec<String>> {
+    /// period. Returns a summary of each request that ever got one, and the id of the cluster's newest backup there.
+    pub async fn adopt_store(
+        &self,
+        url: &BackupStoreUrl,
+        request: &AdoptRequest,
+    ) -> Outcome<(Vec<String>, Option<String>)> {
         let cluster = self.current_cluster().await?;
         let hidden = hidden_deletes(&cluster)?;
         if !hidden.is_empty() && rollback::check(&self.context, true).await.is_err() {
             self.renew_grace(&hidden).await?;
         }
-        match FormerTier::get(cluster.catalogue(), url.as_str())? {
-            _ if self.is_tier(url) => self.adopt_tier(&cluster, request).await,
-            Some(former) => self.adopt_former(&cluster, former, request).await,
+        let newest = match FormerTier::get(cluster.catalogue(), url.as_str())? {
+            _ if self.is_tier(url) => self.adopt_tier(&cluster, request).await.map(|()| None),
+            Some(former) => self.adopt_former(&cluster, former, request).await.map(|()| None),
             None => self.adopt_backups(&cluster, url, request).await,
         }?;
         // A repeated request names them too, because the first response may have been lost.
         let renewed =
             hidden_deletes(&*self.current_cluster().await?)?.into_iter().filter(|own| own.value.renewed.is_some());
-        Ok(renewed.filter_map(|own| Some(SavedDelete::new(cluster.id()?, own).summary())).collect())
+        Ok((renewed.filter_map(|own| Some(SavedDelete::new(cluster.id()?, own).summary())).collect(), newest))
     }
 
     async fn adopt_tier(&self, cluster: &ClusterState, request: &AdoptRequest) -> Outcome {
@@ -148,9 +153,15 @@ impl StorageHandle {
         self.change(former.replace(&FormerTier { adopted_at: Some(self.now()), ..former.value.clone() })).await
     }
 
-    async fn adopt_backups(&self, cluster: &ClusterState, url: &BackupStoreUrl, request: &AdoptRequest) -> Outcome {
+    async fn adopt_backups(
+        &self,
+        cluster: &ClusterState,
+        url: &BackupStoreUrl,
+        request: &AdoptRequest,
+    ) -> Outcome<Option<String>> {
         let mut is_store =
             self.is_scheduled(url) || locations::known_urls(cluster)?.iter().any(|known| url.is(known.as_str()));
+        let mut newest = None;
         // A directory that is gone has no requests.
         if let (Ok(store), Some(id)) = (locations::open_store(&self.context, url.clone(), false).await, cluster.id()) {
             is_store |= !store.backups().await?.is_empty();
@@ -165,6 +176,7 @@ impl StorageHandle {
                     store.save_delete(&SavedDelete::new(id, own)).await?;
                 }
             }
+            newest = store.newest(id).await?.map(|manifest| (manifest.id, store));
         }
         if !is_store && self.former_tiers(cluster.catalogue()).await?.iter().any(|former| url.is(former)) {
             return Err(Refused(format!(
@@ -177,7 +189,12 @@ impl StorageHandle {
                 "{url} has no backups, and is no store of this cluster{tier}; check its spelling"
             )));
         }
-        Ok(locations::adopt(&self.context, url).await?)
+        locations::adopt(&self.context, url).await?;
+        let Some((newest, store)) = newest else { return Ok(None) };
+        // Only a new marker locks a copy out, and the next backup may be hours away.
+        self.current_cluster().await?;
+        BackupLocation::new(url, self.context.env.node).ownership(&self.context).claim(store.markers()).await?;
+        Ok(Some(newest))
     }
 
     /// Applies a store's delete requests that this cluster does not know, or returns them if they are to be ignored.

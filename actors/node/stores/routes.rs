@@ -81,8 +81,9 @@ fn store_url(text: String) -> Result<BackupStoreUrl, RequestError> {
 async fn adopt(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
     let request: AdoptRequest = body_of(&storage.context, request).await?;
     let url = store_url(request.url.clone())?;
-    let renewed = storage.adopt_store(&url, &request).await?;
-    Ok(audited(&serde_json::json!({ "done": true, "renewed_deletes": renewed }), format!("adopted the store {url}")))
+    let (renewed, newest) = storage.adopt_store(&url, &request).await?;
+    let adopted = serde_json::json!({ "done": true, "renewed_deletes": renewed, "newest_backup": newest });
+    Ok(audited(&adopted, format!("adopted the store {url}")))
 }
 
 async fn detach(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {

@@ -112,6 +112,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
                 json!({ "url": url.as_str(), "later_deletes": later_deletes, "accept_data_loss": accept_data_loss });
             let adopted = change.send(&danger, "/api/v1/stores/adopt", body).await?;
             say!("this cluster owns {url}")?;
+            if let Some(id) = adopted["newest_backup"].as_str().map(escaped) {
+                say!("the latest backup is {id}; if a copy made it, back up now, and delete the copy's backups")?;
+            }
             for request in adopted["renewed_deletes"].as_array().into_iter().flatten().filter_map(Value::as_str) {
                 say!(
                     "this delete request has a new grace period; if it was cancelled before a rollback, cancel it again:\n{}",
