@@ -186,6 +186,21 @@ async fn adopting_a_backup_store_locks_a_copy_out_at_once_and_names_the_latest_b
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_adoption_through_another_node_does_not_make_the_writer_accept_an_empty_mount_point() {
+    let source = Source::start(3, "1h").await;
+    source.back_up(1, "backups").await;
+    let (mount, share) = (source.path("backups"), source.path("share"));
+    let adopt = ["store", "adopt", &url(&mount), "-y", "--node", &source.world.url(2)];
+    source.world.run(&adopt).await;
+    fs::rename(&mount, &share).unwrap();
+    fs::create_dir(&mount).unwrap();
+    assert!(source.world.run_failing(&adopt).await.contains("node 1 backs up to"));
+    assert!(source.refused_backup().await.contains("Mount the right one"));
+    fs::rename(&share, &mount).unwrap();
+    source.back_up(1, "backups").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_is_taken_over_after_a_rollback_can_be_cancelled_for_the_backups_too() {
     let mut source = Source::start(1, "1h").await;
     let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);

@@ -176,18 +176,32 @@ pub async fn forget(context: &NodeContext, url: &BackupStoreUrl) -> Result<bool,
     Ok(!locations.is_empty() || !origins.is_empty())
 }
 
-/// Makes whatever is at `url` a backup store of this cluster, for every node.
-pub async fn adopt(context: &NodeContext, url: &BackupStoreUrl) -> Result<(), OwnershipError> {
-    let cluster = context.current_cluster().await?;
-    let mut locations: Vec<_> = cluster.members().keys().map(|node| BackupLocation::new(url, *node)).collect();
+/// Returns another node that has backed up to a directory at `url`, unless this node has too.
+pub(crate) fn foreign_writer(context: &NodeContext, url: &BackupStoreUrl) -> Result<Option<NodeId>, CatalogueError> {
+    let mut locations = all(context)?;
+    locations.retain(|location| url.is(location.url.as_str()));
+    let is_writer = locations.iter().any(|location| location.node == Some(context.env.node));
+    Ok(locations.iter().find_map(|location| location.other_writer(context)).filter(|_| !is_writer))
+}
+
+/// Makes whatever is at `url` a backup store of this cluster. One with backups is marked at once for each node that has used it,
+/// because until then neither a copy of the cluster nor an empty mount point is refused. An empty one is accepted by every node.
+pub async fn adopt(context: &NodeContext, url: &BackupStoreUrl, has_backups: bool) -> Result<(), OwnershipError> {
+    let (cluster, store) = (context.current_cluster().await?, open_store(context, url.clone(), false).await.ok());
+    let nodes = cluster.members().keys().filter(|_| !has_backups);
+    let mut locations: Vec<_> = nodes.map(|node| BackupLocation::new(url, *node)).collect();
     locations.dedup();
     let mut claims: Vec<_> = locations.iter().map(|location| location.ownership(context)).collect();
     // A store that was moved also has the markers of its old URL.
-    if let Ok(store) = open_store(context, url.clone(), false).await {
+    if let Some(store) = &store {
         claims.extend(BackupLocation::new(url, context.env.node).ownership(context).all_claims(store.markers()).await?);
     }
     for claim in claims {
         claim.adopt().await?;
+        if let Some(store) = store.as_ref().filter(|_| has_backups) {
+            context.current_cluster().await?;
+            claim.claim(store.markers()).await?;
+        }
     }
     let origins = cluster.catalogue().all::<OriginStore>()?;
     for origin in origins.iter().filter(|origin| url.is(origin.value.url.as_str())) {

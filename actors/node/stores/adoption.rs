@@ -14,8 +14,7 @@ use millpond_core::recovery::foreign_deletes;
 
 use super::StoreChangeError::{Refused, Unavailable};
 use super::{Outcome, hidden_deletes};
-use crate::backup::locations::{self, BackupLocation};
-use crate::backup::{peer, rollback};
+use crate::backup::{locations, peer, rollback};
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::fence_all;
 use crate::runtime::env::store::ObjectStore;
@@ -176,7 +175,7 @@ impl StorageHandle {
                     store.save_delete(&SavedDelete::new(id, own)).await?;
                 }
             }
-            newest = store.newest(id).await?.map(|manifest| (manifest.id, store));
+            newest = store.newest(id).await?.map(|manifest| manifest.id);
         }
         if !is_store && self.former_tiers(cluster.catalogue()).await?.iter().any(|former| url.is(former)) {
             return Err(Refused(format!(
@@ -189,12 +188,13 @@ impl StorageHandle {
                 "{url} has no backups, and is no store of this cluster{tier}; check its spelling"
             )));
         }
-        locations::adopt(&self.context, url).await?;
-        let Some((newest, store)) = newest else { return Ok(None) };
-        // Only a new marker locks a copy out, and the next backup may be hours away.
-        self.current_cluster().await?;
-        BackupLocation::new(url, self.context.env.node).ownership(&self.context).claim(store.markers()).await?;
-        Ok(Some(newest))
+        if let Some(node) = locations::foreign_writer(&self.context, url)?.filter(|_| newest.is_none()) {
+            return Err(Refused(format!(
+                "node {node} backs up to {url}, and this node sees no backup there; ask that node"
+            )));
+        }
+        locations::adopt(&self.context, url, newest.is_some()).await?;
+        Ok(newest)
     }
 
     /// Applies a store's delete requests that this cluster does not know, or returns them if they are to be ignored.
