@@ -201,6 +201,20 @@ async fn an_adoption_through_another_node_does_not_make_the_writer_accept_an_emp
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forgetting_the_store_of_the_schedule_does_not_let_an_empty_mount_point_pass_for_it() {
+    let mut source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    let (mount, share) = (source.path("backups"), source.path("share"));
+    source.restart(|_, settings| format!("{settings}[backup]\nurl = {:?}\n", url(&mount))).await;
+    fs::rename(&mount, &share).unwrap();
+    fs::create_dir(&mount).unwrap();
+    source.world.run(&["backup", "forget", &url(&mount), "--node", &source.world.url(1)]).await;
+    assert!(source.refused_backup().await.contains("Mount the right one"));
+    fs::rename(&share, &mount).unwrap();
+    source.back_up(1, "backups").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_is_taken_over_after_a_rollback_can_be_cancelled_for_the_backups_too() {
     let mut source = Source::start(1, "1h").await;
     let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);

@@ -83,7 +83,7 @@ impl BackupLocation {
     pub(super) async fn check(&self, context: &NodeContext, store: &BackupStore) -> Result<(), OwnershipError> {
         let ownership = self.ownership(context);
         // All nodes must share the directory of the schedule.
-        let is_scheduled = context.config().cluster.backup.as_ref().is_some_and(|schedule| schedule.url == self.url);
+        let is_scheduled = is_scheduled(context, &self.url);
         let is_used = self.is_recorded(context)
             || (is_scheduled || self.node.is_none())
                 && known_urls(&context.state.cluster().borrow())?.contains(&self.url);
@@ -92,11 +92,19 @@ impl BackupLocation {
         if let Some(origin) = origins.into_iter().map(|origin| origin.value).find(is_other) {
             return Err(ownership.refusal(NotOwned::OtherName(origin.owner)));
         }
-        if ownership.is_unclaimed() && is_used && store.is_unused().await? {
+        let nodes: Vec<_> = context.state.cluster().borrow().members().keys().copied().collect();
+        let has_marked = |node: &NodeId| !Self::new(&self.url, *node).ownership(context).lacks_marker();
+        let is_marked_by_other = is_scheduled && ownership.lacks_marker() && nodes.iter().any(has_marked);
+        if (ownership.is_unclaimed() && is_used || is_marked_by_other) && store.is_unused().await? {
             return Err(ownership.refusal(NotOwned::Unmarked));
         }
         ownership.check_all_claims(store.markers()).await
     }
+}
+
+/// Returns true for the store of the schedule, which all nodes share.
+pub(crate) fn is_scheduled(context: &NodeContext, url: &BackupStoreUrl) -> bool {
+    context.config().cluster.backup.as_ref().is_some_and(|schedule| url.is(schedule.url.as_str()))
 }
 
 /// Returns the command that records that a node backs up to `url`.
@@ -166,41 +174,51 @@ pub async fn forget(context: &NodeContext, url: &BackupStoreUrl) -> Result<bool,
     locations.retain(|location| url.is(location.value.url.as_str()));
     let mut origins = origins?;
     origins.retain(|origin| url.is(origin.value.url.as_str()));
-    for origin in &origins {
+    // The store of the schedule only loses its writers. It stays in use, so an empty mount point must not pass for it.
+    let stays = is_scheduled(context, url) && Ownership::of_tier(context).is_supported();
+    if let Some(location) = locations.first().filter(|_| stays && origins.is_empty()) {
+        let command = origin_command(location.value.url.clone(), context.config().cluster.name.as_str());
+        change_catalogue(context, command).await?;
+    }
+    for origin in origins.iter().filter(|_| !stays) {
         change_catalogue(context, origin.remove()).await?;
     }
     for location in &locations {
-        location.value.ownership(context).release().await?;
+        if !stays {
+            location.value.ownership(context).release().await?;
+        }
         change_catalogue(context, location.remove()).await?;
     }
     Ok(!locations.is_empty() || !origins.is_empty())
 }
 
-/// Returns another node that has backed up to a directory at `url`, unless this node has too.
+/// Returns another node that has backed up to a directory at `url`, unless this node has too or all nodes share it.
 pub(crate) fn foreign_writer(context: &NodeContext, url: &BackupStoreUrl) -> Result<Option<NodeId>, CatalogueError> {
     let mut locations = all(context)?;
     locations.retain(|location| url.is(location.url.as_str()));
     let is_writer = locations.iter().any(|location| location.node == Some(context.env.node));
-    Ok(locations.iter().find_map(|location| location.other_writer(context)).filter(|_| !is_writer))
+    Ok(locations
+        .iter()
+        .find_map(|location| location.other_writer(context))
+        .filter(|_| !is_writer && !is_scheduled(context, url)))
 }
 
 /// Makes whatever is at `url` a backup store of this cluster. One with backups is marked at once for each node that has used it,
-/// because until then neither a copy of the cluster nor an empty mount point is refused. An empty one is accepted by every node.
+/// because until then neither a copy of the cluster nor an empty mount point is refused. An empty one, or that of the schedule,
+/// is accepted by every node.
 pub async fn adopt(context: &NodeContext, url: &BackupStoreUrl, has_backups: bool) -> Result<(), OwnershipError> {
-    let (cluster, store) = (context.current_cluster().await?, open_store(context, url.clone(), false).await.ok());
-    let nodes = cluster.members().keys().filter(|_| !has_backups);
-    let mut locations: Vec<_> = nodes.map(|node| BackupLocation::new(url, *node)).collect();
-    locations.dedup();
-    let mut claims: Vec<_> = locations.iter().map(|location| location.ownership(context)).collect();
-    // A store that was moved also has the markers of its old URL.
-    if let Some(store) = &store {
-        claims.extend(BackupLocation::new(url, context.env.node).ownership(context).all_claims(store.markers()).await?);
+    let cluster = context.current_cluster().await?;
+    for node in cluster.members().keys().filter(|_| !has_backups || is_scheduled(context, url)) {
+        BackupLocation::new(url, *node).ownership(context).adopt().await?;
     }
-    for claim in claims {
-        claim.adopt().await?;
-        if let Some(store) = store.as_ref().filter(|_| has_backups) {
-            context.current_cluster().await?;
-            claim.claim(store.markers()).await?;
+    // A store that was moved also has the markers of its old URL.
+    if let Ok(store) = open_store(context, url.clone(), false).await {
+        for claim in BackupLocation::new(url, context.env.node).ownership(context).all_claims(store.markers()).await? {
+            claim.adopt().await?;
+            if has_backups {
+                context.current_cluster().await?;
+                claim.claim(store.markers()).await?;
+            }
         }
     }
     let origins = cluster.catalogue().all::<OriginStore>()?;

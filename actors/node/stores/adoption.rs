@@ -158,8 +158,8 @@ impl StorageHandle {
         url: &BackupStoreUrl,
         request: &AdoptRequest,
     ) -> Outcome<Option<String>> {
-        let mut is_store =
-            self.is_scheduled(url) || locations::known_urls(cluster)?.iter().any(|known| url.is(known.as_str()));
+        let mut is_store = locations::is_scheduled(&self.context, url)
+            || locations::known_urls(cluster)?.iter().any(|known| url.is(known.as_str()));
         let mut newest = None;
         // A directory that is gone has no requests.
         if let (Ok(store), Some(id)) = (locations::open_store(&self.context, url.clone(), false).await, cluster.id()) {

@@ -109,10 +109,6 @@ impl StorageHandle {
         self.change((self.directory()? != directory).then(|| directory.store(cluster.catalogue()))).await
     }
 
-    fn is_scheduled(&self, url: &BackupStoreUrl) -> bool {
-        self.context.config().cluster.backup.as_ref().is_some_and(|schedule| url.is(schedule.url.as_str()))
-    }
-
     /// Prepares for a repair of the tier, and returns the reason if there must be none.
     pub async fn tier_refusal(&self) -> Option<String> {
         if let Err(why) = self.writable_directory() {

@@ -115,7 +115,7 @@ impl StorageHandle {
         let directory = self.directory()?;
         match location.filter(|location| url.is(&location.value.url)) {
             Some(location) => self.leave_tier(url, location, accepts_loss).await?,
-            None if self.is_scheduled(url) => {
+            None if locations::is_scheduled(&self.context, url) => {
                 return Err(Refused(
                     "first change `backup.url` or remove `[backup]` in every cluster file, and restart".to_owned(),
                 ));
@@ -234,7 +234,7 @@ impl StorageHandle {
             )));
         };
         // The schedule would use the original again, or make the copy differ from it.
-        if self.is_scheduled(from) || self.is_scheduled(to) {
+        if locations::is_scheduled(&self.context, from) || locations::is_scheduled(&self.context, to) {
             return Err(Refused("first remove `[backup]` from every cluster file, and restart".to_owned()));
         }
         let copy = locations::open_store(&self.context, to.clone(), false).await?;
