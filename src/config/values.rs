@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use serde::de::{self, Deserializer, Visitor};
@@ -172,9 +173,9 @@ impl BackupStoreUrl {
         &self.0
     }
 
-    /// Compares URLs without their trailing slashes.
+    /// Compares URLs without `.` and without repeated or trailing slashes.
     pub fn is(&self, other: &str) -> bool {
-        self.0.trim_end_matches('/') == other.trim_end_matches('/')
+        Path::new(&self.0) == Path::new(other)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Operators' mistakes with stores: copies of a cluster, rollbacks, missing mounts, and the wrong backup.
 
+mod adoption;
+
 use std::time::Duration;
 
 use super::*;
@@ -82,36 +84,6 @@ impl Source {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolled_back_cluster_changes_no_store_until_it_adopts_it_and_then_keeps_the_later_objects() {
-    let mut source = Source::start(1, "1h").await;
-    source.back_up(1, "backups").await;
-    let copy = |data: &Path, settings: String| {
-        copy_dir(data, &data.with_extension("old"));
-        settings.replace("after = \"1d\"", "after = \"1s\"")
-    };
-    source.restart(copy).await;
-    source.wait_for_local_segments(<[String]>::is_empty).await;
-    source.back_up(1, "backups").await;
-    source.wait_until_attachable("80 records").await;
-    source.world.cluster.node(1).terminate(WAIT_TIMEOUT).await.unwrap();
-    let (before, segments) = (contents(source.dir.path()), files(&source.path("tier"), ".blocks"));
-    source.restart(roll_back).await;
-    source.wait_for_status("a copy of this cluster has used it").await;
-    assert!(source.refused_backup().await.contains("a copy of this cluster has used it"));
-    assert_eq!(records_of(&source.world, "api").await.len(), 4 * EACH);
-    assert!(contents(source.dir.path()) == before);
-
-    let [tier, mistyped, backups] = ["tier", "teir", "backups"].map(|name| url(&source.path(name)));
-    source.assert_refused(&["adopt", &mistyped], "check its spelling").await;
-    source.assert_refused(&["adopt", &tier], "records that this cluster lacks").await;
-    source.change_store(&["adopt", &tier, "--accept-data-loss"]).await.unwrap();
-    source.change_store(&["adopt", &backups]).await.unwrap();
-    source.wait_for_local_segments(<[String]>::is_empty).await;
-    source.back_up(1, "backups").await;
-    assert!(segments.iter().all(|segment| segment.exists()));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delete_in_a_copy_with_another_name_reaches_neither_store_and_finishes_once_they_are_detached() {
     let mut source = Source::start(1, "0s").await;
     source.back_up(1, "backups").await;
@@ -141,98 +113,6 @@ async fn a_delete_in_a_copy_with_another_name_reaches_neither_store_and_finishes
     source.wait_for_local_segments(<[String]>::is_empty).await;
     assert_eq!(source.world.query(1, r#"{service_name="api"}"#).await.len(), EACH);
     assert!(contents(source.dir.path()) == before && !files(&own, ".blocks").is_empty());
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolled_back_cluster_adopts_a_store_only_with_a_decision_on_the_deletes_that_it_missed() {
-    let mut source = Source::start(1, "1h").await;
-    let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
-    source.restart(keep_copy).await;
-    let request = source.delete_marked().await;
-    source.wait_for_saved_requests(1).await;
-    let is_published =
-        async || (containing(&source.path("tier"), &request).len() == 1).then_some(()).ok_or_else(String::new);
-    wait_until("the tier has the request", WAIT_TIMEOUT, is_published).await;
-    source.restart(roll_back).await;
-    let [tier, backups] = ["tier", "backups"].map(|name| url(&source.path(name)));
-    source.assert_refused(&["adopt", &tier], &request).await;
-    source.assert_refused(&["adopt", &backups], &request).await;
-
-    source.change_store(&["adopt", &backups, "--later-deletes", "ignore"]).await.unwrap();
-    assert_eq!(source.restore(&id).await.0, original);
-    source.change_store(&["adopt", &tier, "--later-deletes", "apply"]).await.unwrap();
-    assert_eq!(records_of(&source.world, "api").await, unmarked(&original));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn adopting_a_backup_store_locks_a_copy_out_at_once_and_names_the_latest_backup() {
-    let swap = |data: &Path, settings: String| {
-        let [other, between] = ["old", "between"].map(|extension| data.with_extension(extension));
-        [(data, &*between), (&other, data), (&between, &other)]
-            .iter()
-            .for_each(|(from, to)| fs::rename(from, to).unwrap());
-        settings
-    };
-    let mut source = Source::start(1, "1h").await;
-    source.back_up(1, "backups").await;
-    source.restart(keep_copy).await;
-    let (by_copy, _) = source.back_up(1, "backups").await;
-    source.restart(swap).await;
-    let adopt = ["store", "adopt", &url(&source.path("backups")), "-y", "--node", &source.world.url(1)];
-    let adopted = source.world.run(&adopt).await;
-    assert!(adopted.contains(&format!("the latest backup is {by_copy}")), "{adopted}");
-    source.restart(swap).await;
-    assert!(source.refused_backup().await.contains("a copy of this cluster has used it"));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_adoption_through_another_node_does_not_make_the_writer_accept_an_empty_mount_point() {
-    let source = Source::start(3, "1h").await;
-    source.back_up(1, "backups").await;
-    let (mount, share) = (source.path("backups"), source.path("share"));
-    let adopt = ["store", "adopt", &url(&mount), "-y", "--node", &source.world.url(2)];
-    source.world.run(&adopt).await;
-    fs::rename(&mount, &share).unwrap();
-    fs::create_dir(&mount).unwrap();
-    assert!(source.world.run_failing(&adopt).await.contains("node 1 backs up to"));
-    assert!(source.refused_backup().await.contains("Mount the right one"));
-    fs::rename(&share, &mount).unwrap();
-    source.back_up(1, "backups").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forgetting_the_store_of_the_schedule_does_not_let_an_empty_mount_point_pass_for_it() {
-    let mut source = Source::start(1, "1h").await;
-    source.back_up(1, "backups").await;
-    let (mount, share) = (source.path("backups"), source.path("share"));
-    source.restart(|_, settings| format!("{settings}[backup]\nurl = {:?}\n", url(&mount))).await;
-    fs::rename(&mount, &share).unwrap();
-    fs::create_dir(&mount).unwrap();
-    source.world.run(&["backup", "forget", &url(&mount), "--node", &source.world.url(1)]).await;
-    assert!(source.refused_backup().await.contains("Mount the right one"));
-    fs::rename(&share, &mount).unwrap();
-    source.back_up(1, "backups").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_that_is_taken_over_after_a_rollback_can_be_cancelled_for_the_backups_too() {
-    let mut source = Source::start(1, "1h").await;
-    let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
-    source.restart(keep_copy).await;
-    let node = source.world.url(1);
-    for _ in 0..16 {
-        source.world.run(&["delete", "cancel", &source.delete_marked().await, "--node", &node]).await;
-    }
-    source.wait_for_saved_requests(0).await;
-    let request = source.delete_marked().await;
-    let is_saved = async || files(&source.path("backups"), &format!("{request}.json")).pop().ok_or_else(String::new);
-    wait_until("the store has the request", WAIT_TIMEOUT, is_saved).await;
-    source.wait_for_saved_requests(1).await;
-    source.restart(roll_back).await;
-    source.change_store(&["adopt", &url(&source.path("backups")), "--later-deletes", "apply"]).await.unwrap();
-    source.world.run(&["delete", "cancel", &request, "--node", &node]).await;
-    source.wait_for_saved_requests(0).await;
-    assert_eq!(source.restore(&id).await.0, original);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -278,25 +158,6 @@ async fn stores_move_only_to_complete_copies_and_deletes_follow_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_tier_of_a_restored_backup_is_named_by_deletes_and_erased_only_once_it_is_adopted() {
-    let mut source = Source::start(1, "0s").await;
-    let (original, _) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
-    source.restart(lose).await;
-    let (old, node) = (files(&source.path("tier"), ".blocks").remove(0), source.world.url(1));
-    run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &node], &[]).await;
-    let (former, request) = (url(old.ancestors().nth(3).unwrap()), source.delete_marked().await);
-    let status = source.world.run(&["delete", "status", &request, "--wait", "--node", &node]).await;
-    assert!(status.contains(&former) && old.exists(), "{status}");
-
-    source.change_store(&["adopt", &former]).await.unwrap();
-    assert!(old.exists());
-    let request = source.delete_marked().await;
-    let status = source.world.run(&["delete", "status", &request, "--wait", "--node", &node]).await;
-    assert!(!status.contains(&former) && !old.exists(), "{status}");
-    assert_eq!(records_of(&source.world, "api").await, unmarked(&original));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_rollback_a_delete_reaches_the_backups_of_the_lost_period() {
     let mut source = Source::start(1, "1h").await;
     source.back_up(1, "backups").await;
@@ -329,26 +190,6 @@ async fn a_request_that_an_attached_cluster_cancels_no_longer_applies_to_the_old
     source.world.run(&["delete", "cancel", &request, "--node", &source.world.url(1)]).await;
     source.wait_for_saved_requests(0).await;
     assert_eq!(source.restore(&id).await.0, original);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_tier_of_a_failed_restore_is_not_adopted_and_a_delete_between_the_attempts_is_applied() {
-    let mut source = Source::start(1, "0s").await;
-    let (original, _) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
-    source.restart(lose).await;
-    let (old, backups, node) =
-        (files(&source.path("tier"), ".blocks").remove(0), source.path("backups"), source.world.url(1));
-    let (restore, away) = (["restore", "--from", &url(&backups), "--to", &node], source.path("away"));
-    copy_dir(&backups.join("segments"), &away);
-    files(&backups.join("segments"), "").iter().for_each(|segment| flip_a_bit(segment));
-    run_failing(&restore, &[]).await;
-    source.assert_refused(&["adopt", &url(old.ancestors().nth(3).unwrap())], "records that this cluster lacks").await;
-
-    let request = source.delete_marked().await;
-    source.wait_for_request("the request is done", is_done).await;
-    copy_dir(&away, &backups.join("segments"));
-    assert!(run_failing(&restore, &[]).await.contains(&request), "it may have run beside the first attempt");
-    assert_eq!(records_of(&source.world, "api").await, unmarked(&original));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -426,18 +267,6 @@ async fn a_grace_period_that_a_wrong_clock_has_renewed_ends_once_the_clock_is_co
     source.world.shift_clock(1, 0);
     source.restart(|_, settings| settings.replace("grace = \"1h\"", "grace = \"1s\"")).await;
     source.wait_for_request("the request is done", is_done).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_staging_cluster_does_not_adopt_the_tier_of_the_cluster_whose_backup_it_restored() {
-    let mut source = Source::start(1, "0s").await;
-    source.back_up(1, "backups").await;
-    source.wait_until_attachable("40 records").await;
-    source.restart(|data, settings| lose(data, settings).replacen("name = \"", "name = \"staging-", 1)).await;
-    let old = files(&source.path("tier"), ".blocks").remove(0);
-    run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &source.world.url(1)], &[]).await;
-    let refusal = source.change_store(&["adopt", &url(old.ancestors().nth(3).unwrap())]).await.unwrap_err();
-    assert!(refusal.contains("is the tier of the cluster") && refusal.contains("up to 0 records"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -683,40 +512,6 @@ async fn a_rollback_does_not_run_a_request_that_was_cancelled_meanwhile() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_that_is_taken_over_after_a_rollback_spares_later_records() {
-    let mut source = Source::start(1, "1h").await;
-    source.restart(keep_copy).await;
-    source.store(0).await;
-    source.delete_marked().await;
-    source.store(0).await;
-    let (lost, _) = source.back_up(1, "backups").await;
-    source.restart(roll_back).await;
-    source.change_store(&["adopt", &url(&source.path("backups")), "--later-deletes", "apply"]).await.unwrap();
-    source.store(0).await;
-    let (kept, (new, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
-    assert_eq!(kept.len(), 4 * EACH);
-    assert_eq!(source.restore(&new).await.0, kept);
-    assert_eq!(source.restore(&lost).await.0.len(), 5 * EACH);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_renamed_cluster_can_adopt_a_backup_store_that_was_moved() {
-    let mut source = Source::start(1, "1h").await;
-    source.back_up(1, "old").await;
-    copy_dir(&source.path("old"), &source.path("backups"));
-    let [old, backups] = ["old", "backups"].map(|name| url(&source.path(name)));
-    let schedule = format!("[backup]\nurl = {old:?}\n");
-    source.restart(|_, settings| settings + &schedule).await;
-    source.assert_refused(&["move", &old, &backups], "first remove `[backup]`").await;
-    source.restart(|_, settings| settings.replace(&schedule, "")).await;
-    source.change_store(&["move", &format!("{old}/"), &backups]).await.unwrap();
-    source.restart(|_, settings| settings.replacen("name = \"", "name = \"renamed-", 1)).await;
-    source.refused_backup().await;
-    source.change_store(&["adopt", &backups]).await.unwrap();
-    source.back_up(1, "backups").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delete_reaches_the_backups_of_a_cluster_that_was_restored_before_it() {
     let source = Source::start(1, "1h").await;
     let (backups, _) = (url(&source.path("backups")), source.back_up(1, "backups").await);
@@ -774,19 +569,4 @@ async fn a_copy_of_a_store_that_is_one_change_old_does_not_pass_for_it() {
     assert!(source.refused_backup().await.contains("it is an older copy"));
     source.change_store(&["adopt", &url(&source.path("backups"))]).await.unwrap();
     source.back_up(1, "backups").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_tier_is_repaired_only_once_it_is_adopted() {
-    let mut source = Source::start(1, "1h").await;
-    let (original, _) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
-    let mount = source.path("tier");
-    source.restart(|_, settings| lose(&mount, settings)).await;
-    fs::create_dir_all(&mount).unwrap();
-    let (tier, backups, node) = (url(&mount), url(&source.path("backups")), source.world.url(1));
-    let repair = ["tier", "repair", &tier, "--from", &backups, "--node", &node];
-    assert!(run_failing(&repair, &[]).await.contains("Mount the right one") && files(&mount, "").is_empty());
-    source.change_store(&["adopt", &tier]).await.unwrap();
-    run_ok(&repair, &[]).await;
-    assert_eq!(records_of(&source.world, "api").await, original);
 }

@@ -81,20 +81,19 @@ impl BackupLocation {
 
     /// Fails unless this cluster owns the store. One that it used before cluster version 11 has no marker, but must have a backup.
     pub(super) async fn check(&self, context: &NodeContext, store: &BackupStore) -> Result<(), OwnershipError> {
-        let ownership = self.ownership(context);
+        let (ownership, config, cluster) =
+            (self.ownership(context), context.config(), context.state.cluster().borrow().clone());
         // All nodes must share the directory of the schedule.
         let is_scheduled = is_scheduled(context, &self.url);
         let is_used = self.is_recorded(context)
             || (is_scheduled || self.node.is_none())
-                && known_urls(&context.state.cluster().borrow())?.contains(&self.url);
-        let (config, origins) = (context.config(), context.state.cluster().borrow().catalogue().all::<OriginStore>()?);
-        let is_other = |origin: &OriginStore| origin.url == self.url && origin.owner != config.cluster.name.as_str();
-        if let Some(origin) = origins.into_iter().map(|origin| origin.value).find(is_other) {
-            return Err(ownership.refusal(NotOwned::OtherName(origin.owner)));
+                && known_urls(&cluster)?.iter().any(|url| url.is(self.url.as_str()));
+        let is_other = |origin: &Versioned<OriginStore>| origin.value.owner != config.cluster.name.as_str();
+        if let Some(origin) = origins(&cluster, &self.url)?.into_iter().find(is_other) {
+            return Err(ownership.refusal(NotOwned::OtherName(origin.value.owner)));
         }
-        let nodes: Vec<_> = context.state.cluster().borrow().members().keys().copied().collect();
         let has_marked = |node: &NodeId| !Self::new(&self.url, *node).ownership(context).lacks_marker();
-        let is_marked_by_other = is_scheduled && ownership.lacks_marker() && nodes.iter().any(has_marked);
+        let is_marked_by_other = is_scheduled && ownership.lacks_marker() && cluster.members().keys().any(has_marked);
         if (ownership.is_unclaimed() && is_used || is_marked_by_other) && store.is_unused().await? {
             return Err(ownership.refusal(NotOwned::Unmarked));
         }
@@ -122,6 +121,10 @@ fn recorded(cluster: &ClusterState) -> Result<Vec<Versioned<BackupLocation>>, Ca
     Ok(cluster.catalogue().all()?)
 }
 
+fn origins(cluster: &ClusterState, url: &BackupStoreUrl) -> Result<Vec<Versioned<OriginStore>>, UndecodableObject> {
+    Ok(cluster.catalogue().all::<OriginStore>()?.into_iter().filter(|it| url.is(it.value.url.as_str())).collect())
+}
+
 /// Returns the known stores and that of the schedule, which may have backups from before cluster version 7.
 pub(super) fn all(context: &NodeContext) -> Result<Vec<BackupLocation>, CatalogueError> {
     let recorded = recorded(&context.state.cluster().borrow())?;
@@ -140,8 +143,9 @@ pub(super) fn all(context: &NodeContext) -> Result<Vec<BackupLocation>, Catalogu
 pub(super) async fn open(context: &NodeContext, url: &BackupStoreUrl) -> Result<BackupStore, String> {
     let is_recorded =
         recorded_urls(&context.state.cluster().borrow()).map_err(|error| error.to_string())?.contains(url);
-    let is_scheduled = context.config().cluster.backup.as_ref().is_some_and(|schedule| schedule.url == *url);
-    open_store(context, url.clone(), is_scheduled && !is_recorded).await.map_err(|error| error.to_string())
+    open_store(context, url.clone(), is_scheduled(context, url) && !is_recorded)
+        .await
+        .map_err(|error| error.to_string())
 }
 
 /// Opens a store on a blocking thread, because that accesses the disk or loads the system's certificates.
@@ -170,12 +174,11 @@ pub(super) async fn record(context: &NodeContext, url: &BackupStoreUrl, writer: 
 /// Stops saving delete requests in a store, until the next backup to it. Returns false if it is not recorded.
 pub async fn forget(context: &NodeContext, url: &BackupStoreUrl) -> Result<bool, OwnershipError> {
     let cluster = context.current_cluster().await?;
-    let (mut locations, origins) = (recorded(&cluster)?, cluster.catalogue().all::<OriginStore>());
+    let (mut locations, origins) = (recorded(&cluster)?, origins(&cluster, url)?);
     locations.retain(|location| url.is(location.value.url.as_str()));
-    let mut origins = origins?;
-    origins.retain(|origin| url.is(origin.value.url.as_str()));
     // The store of the schedule only loses its writers. It stays in use, so an empty mount point must not pass for it.
     let stays = is_scheduled(context, url) && Ownership::of_tier(context).is_supported();
+    // This comes first, so that the store is never unknown.
     if let Some(location) = locations.first().filter(|_| stays && origins.is_empty()) {
         let command = origin_command(location.value.url.clone(), context.config().cluster.name.as_str());
         change_catalogue(context, command).await?;
@@ -206,13 +209,20 @@ pub(crate) fn foreign_writer(context: &NodeContext, url: &BackupStoreUrl) -> Res
 /// Makes whatever is at `url` a backup store of this cluster. One with backups is marked at once for each node that has used it,
 /// because until then neither a copy of the cluster nor an empty mount point is refused. An empty one, or that of the schedule,
 /// is accepted by every node.
-pub async fn adopt(context: &NodeContext, url: &BackupStoreUrl, has_backups: bool) -> Result<(), OwnershipError> {
+pub async fn adopt(
+    context: &NodeContext,
+    url: &BackupStoreUrl,
+    store: Option<&BackupStore>,
+    has_backups: bool,
+) -> Result<(), OwnershipError> {
     let cluster = context.current_cluster().await?;
-    for node in cluster.members().keys().filter(|_| !has_backups || is_scheduled(context, url)) {
-        BackupLocation::new(url, *node).ownership(context).adopt().await?;
+    let mut writers: Vec<_> = cluster.members().keys().map(|node| BackupLocation::new(url, *node)).collect();
+    writers.dedup();
+    for writer in writers.iter().filter(|_| !has_backups || is_scheduled(context, url)) {
+        writer.ownership(context).adopt().await?;
     }
     // A store that was moved also has the markers of its old URL.
-    if let Ok(store) = open_store(context, url.clone(), false).await {
+    if let Some(store) = store {
         for claim in BackupLocation::new(url, context.env.node).ownership(context).all_claims(store.markers()).await? {
             claim.adopt().await?;
             if has_backups {
@@ -221,8 +231,7 @@ pub async fn adopt(context: &NodeContext, url: &BackupStoreUrl, has_backups: boo
             }
         }
     }
-    let origins = cluster.catalogue().all::<OriginStore>()?;
-    for origin in origins.iter().filter(|origin| url.is(origin.value.url.as_str())) {
+    for origin in origins(&cluster, url)? {
         let owner = context.config().cluster.name.as_str().to_owned();
         change_catalogue(context, origin.replace(&OriginStore { owner, ..origin.value.clone() })).await?;
     }
@@ -235,7 +244,7 @@ pub(crate) async fn is_current_copy(
     url: &BackupStoreUrl,
     copy: &BackupStore,
 ) -> Result<bool, OwnershipError> {
-    let locations = context.state.cluster().borrow().catalogue().all::<BackupLocation>()?;
+    let locations = recorded(&context.state.cluster().borrow())?;
     for location in locations.iter().filter(|location| location.value.url == *url) {
         match location.value.ownership(context).is_current_in(copy.markers()).await {
             Ok(true) => {}

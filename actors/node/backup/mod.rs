@@ -261,7 +261,7 @@ impl BackupActorState {
                 report.last_success = Some(job.began / SECOND);
             }
         });
-        let scheduled = self.context().config().cluster.backup.as_ref().is_some_and(|schedule| schedule.url == *url);
+        let scheduled = locations::is_scheduled(self.context(), url);
         match outcome {
             Ok(_) if scheduled => self.newest = NewestBackupTime::Known(Some(job.began)),
             Ok(_) => {}

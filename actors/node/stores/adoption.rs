@@ -160,10 +160,10 @@ impl StorageHandle {
     ) -> Outcome<Option<String>> {
         let mut is_store = locations::is_scheduled(&self.context, url)
             || locations::known_urls(cluster)?.iter().any(|known| url.is(known.as_str()));
-        let mut newest = None;
+        let (store, mut newest) = (locations::open_store(&self.context, url.clone(), false).await.ok(), None);
         // A directory that is gone has no requests.
-        if let (Ok(store), Some(id)) = (locations::open_store(&self.context, url.clone(), false).await, cluster.id()) {
-            is_store |= !store.backups().await?.is_empty();
+        if let (Some(store), Some(id)) = (&store, cluster.id()) {
+            is_store = is_store || !store.backups().await?.is_empty();
             let saved: Vec<_> = store.saved_deletes(id).await?.into_iter().flatten().collect();
             for ignored in self.take_over(cluster, saved.clone(), request).await? {
                 store.remove_saved_delete(id, &ignored.id).await?;
@@ -193,7 +193,7 @@ impl StorageHandle {
                 "node {node} backs up to {url}, and this node sees no backup there; ask that node"
             )));
         }
-        locations::adopt(&self.context, url, newest.is_some()).await?;
+        locations::adopt(&self.context, url, store.as_ref(), newest.is_some()).await?;
         Ok(newest)
     }
 

@@ -1,6 +1,7 @@
 //! The check that precedes every change to the tier or a backup store. [`StoreClaim`] decides, and this module does its I/O.
 
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use millpond_core::cluster::{ClusterCommand, Marker, NotOwned, StoreClaim, UndecodableObject, Versioned};
@@ -70,9 +71,10 @@ impl<'a> Ownership<'a> {
         Self::new(context, url.to_owned(), Some(directory), TIER)
     }
 
-    /// `node` is the writer of a directory, whose path may be another directory on other nodes.
+    /// `node` is the writer of a directory, whose path may be another directory on other nodes. All spellings of a URL share a claim.
     pub fn of_backups(context: &'a NodeContext, url: &str, node: Option<NodeId>) -> Self {
-        let store = format!("{:016x}-{}", xxh3_64(url.trim_end_matches('/').as_bytes()), node.map_or(0, |node| node.0));
+        let path: PathBuf = Path::new(url).components().collect();
+        let store = format!("{:016x}-{}", xxh3_64(path.as_os_str().as_encoded_bytes()), node.map_or(0, |node| node.0));
         let cluster = context.state.cluster().borrow().id();
         Self::new(context, url.to_owned(), cluster, &store)
     }
