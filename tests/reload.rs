@@ -102,6 +102,9 @@ async fn a_reloaded_retention_rule_hides_shows_and_erases_records() {
     let data = world.cluster.node(1).data.clone();
     let sealed = || async { files(&data, ".blocks").pop().ok_or_else(String::new) };
     wait_until("the record is sealed", WAIT_TIMEOUT, sealed).await;
+    world.cluster.set_cluster_settings(&rule(", free = true")).unwrap();
+    let (_, printed) = reload(&world).await;
+    assert!(printed.contains("rules erase up to 1 of the 1 sealed records"), "{printed}");
     world.cluster.set_cluster_settings(&rule(", free = true, free_after = '0s'")).unwrap();
     assert_eq!(reload(&world).await.0, 0);
     wait_until("the record is erased", WAIT_TIMEOUT, || async {

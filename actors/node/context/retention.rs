@@ -6,6 +6,7 @@ use std::time::Duration;
 use millpond_api::config::{ConfigProblem, ProblemEffect, ProblemSubject};
 use millpond_api::replicas::ReplicaPhase;
 use millpond_core::config::{ByteSize, ConfigDuration, RetentionSettings};
+use millpond_core::entry::SegmentMeta;
 use millpond_core::id::{ClusterVersion, NodeId, ShardId};
 use millpond_core::limits;
 use millpond_core::retention::{RetentionLimits, RetentionRule};
@@ -17,6 +18,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::NodeContext;
 use crate::context::messages::ReplicaMessage;
+
+fn records<'a>(segments: impl Iterator<Item = &'a SegmentMeta>) -> u64 {
+    segments.map(|meta| meta.summary().rows).sum()
+}
+
+fn warning(problem: String, action: String) -> ConfigProblem {
+    ConfigProblem { effect: ProblemEffect::Warning, subject: ProblemSubject::Settings, problem, action }
+}
 
 impl NodeContext {
     /// Returns the time by which data may be removed for good, in nanoseconds since the Unix epoch. It follows neither one wrong clock
@@ -88,24 +97,50 @@ impl NodeContext {
 
     /// Describes the removals that wait, because they may be the result of a mistake.
     pub async fn pending_retention_warnings(&self) -> impl Iterator<Item = ConfigProblem> + use<> {
-        self.stricter_limits_warning().await.into_iter().chain(self.clock_jump_warning())
+        [self.stricter_limits_warning().await, self.new_rules_warning().await, self.clock_jump_warning()]
+            .into_iter()
+            .flatten()
+    }
+
+    /// Gives an upper bound, because the exact number would take a scan of the segments.
+    async fn new_rules_warning(&self) -> Option<ConfigProblem> {
+        let (age, since) = self.settings().waiting().reduce(|a, b| (a.0.min(b.0), a.1.min(b.1)))?;
+        let (cutoff, segments) = (self.now().saturating_sub(nanos(age)), self.sealed_segments().await.concat());
+        let old = records(segments.iter().filter(|meta| meta.summary().min_timestamp < cutoff));
+        let (all, at) = (records(segments.iter()), self.end_of_wait(since));
+        let problem = format!(
+            "new retention rules erase up to {old} of the {all} sealed records in this node's shards from {at}"
+        );
+        (old > 0).then(|| warning(problem, "To keep them, undo the change before then.".to_owned()))
+    }
+
+    /// Returns the retained segments of each shard of which this node has a replica that responds.
+    async fn sealed_segments(&self) -> Vec<Vec<SegmentMeta>> {
+        let mut shards = Vec::new();
+        for replica in (0..self.state.shards().count()).filter_map(|shard| self.state.shards().replica(ShardId(shard)))
+        {
+            let (reply, view) = oneshot::channel();
+            drop(replica.cast(ReplicaMessage::Read { linearizable: false, reply: reply.into() }));
+            let Ok(Ok(Ok(view))) = timeout(limits::UNAVAILABLE_AFTER, view).await else { continue };
+            shards.push(
+                view.segments.iter().map(ListEntry::meta).filter(|meta| meta.to >= view.first).cloned().collect(),
+            );
+        }
+        shards
     }
 
     fn clock_jump_warning(&self) -> Option<ConfigProblem> {
         let (settings, jump) =
             (&self.config().cluster.retention, self.state.time().accepted_retention()?.pending_jump()?);
         let (from, at) = (to_rfc3339(jump.since.saturating_sub(jump.skipped)), self.end_of_wait(jump.since));
-        (settings.age.is_some() || settings.free).then(|| ConfigProblem {
-            effect: ProblemEffect::Warning,
-            subject: ProblemSubject::Settings,
-            problem: format!(
-                "the cluster's time jumped from {from:.0} to {:.0}, because it was down or its clocks are wrong. The records that \
-                 expired by that are hidden, and will be removed at {at}, or sooner if full disks stop writes",
-                to_rfc3339(jump.since)
-            ),
-            action: "If the clocks are wrong, correct them before then. Otherwise wait, or run `millpond store expire`."
-                .to_owned(),
-        })
+        let problem = format!(
+            "the cluster's time jumped from {from:.0} to {:.0}, because it was down or its clocks are wrong. The records that \
+             expired by that are hidden, and will be removed at {at}, or sooner if full disks stop writes",
+            to_rfc3339(jump.since)
+        );
+        let action =
+            "If the clocks are wrong, correct them before then. Otherwise wait, or run `millpond store expire`.";
+        (settings.age.is_some() || settings.free).then(|| warning(problem, action.to_owned()))
     }
 
     /// Says how much of this node's shards its settings will drop once they are in force, if anything.
@@ -114,17 +149,10 @@ impl NodeContext {
         let wanted = Some(settings.limits()).filter(|wanted| accepted.in_force.loosest(*wanted) != *wanted)?;
         let (policy, now) = (wanted.policy(self.state.shards().count()), self.now());
         let (mut expired, mut all) = (0, 0);
-        for replica in (0..self.state.shards().count()).filter_map(|shard| self.state.shards().replica(ShardId(shard)))
-        {
-            let (reply, view) = oneshot::channel();
-            drop(replica.cast(ReplicaMessage::Read { linearizable: false, reply: reply.into() }));
-            let Ok(Ok(Ok(view))) = timeout(limits::UNAVAILABLE_AFTER, view).await else { continue };
-            let segments = view.segments.iter().map(ListEntry::meta).filter(|meta| meta.to >= view.first);
-            let first = policy.first_to_keep(segments.clone(), u64::try_from(now / 1_000_000).unwrap_or(0));
-            for meta in segments {
-                all += meta.summary().rows;
-                expired += if Some(meta.to) < first { meta.summary().rows } else { 0 };
-            }
+        for segments in self.sealed_segments().await {
+            let first = policy.first_to_keep(segments.iter(), u64::try_from(now / 1_000_000).unwrap_or(0));
+            all += records(segments.iter());
+            expired += records(segments.iter().filter(|meta| Some(meta.to) < first));
         }
         let (when, action) = match self.nodes_with_other_retention() {
             Some(nodes) => (format!("after a wait that begins once {nodes} and this node agree"), "reload every node"),
@@ -133,15 +161,12 @@ impl NodeContext {
                 (format!("at {at}"), "run `millpond store expire`")
             }
         };
-        (expired > 0).then(|| ConfigProblem {
-            effect: ProblemEffect::Warning,
-            subject: ProblemSubject::Settings,
-            problem: format!(
-                "the stricter retention removes {expired} of the {all} sealed records in this node's shards {when}, or \
-                 sooner if full disks stop writes"
-            ),
-            action: format!("To keep them, undo the change before then. To remove them sooner, {action}."),
-        })
+        let problem = format!(
+            "the stricter retention removes {expired} of the {all} sealed records in this node's shards {when}, or \
+             sooner if full disks stop writes"
+        );
+        let action = format!("To keep them, undo the change before then. To remove them sooner, {action}.");
+        (expired > 0).then(|| warning(problem, action))
     }
 
     fn end_of_wait(&self, since: i64) -> String {

@@ -103,10 +103,18 @@ impl Settings<'_> {
 
     /// Returns the recorded rules that free records, each with the end of its wait.
     pub(crate) fn freeing(&self) -> impl Iterator<Item = (RetentionRule, i64)> {
-        self.rules_that_free().filter_map(|rule| {
-            let since = self.cluster.catalogue().get::<RuleRecord>(&freeing_name(&rule)).ok()??.value.since;
-            Some((rule, since.saturating_add(nanos(self.delay))))
-        })
+        self.rules_that_free()
+            .filter_map(|rule| self.since(&rule).map(|since| (rule, since.saturating_add(nanos(self.delay)))))
+    }
+
+    /// Returns the age of each rule that will free records but still waits, and the start of its wait.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = (Duration, i64)> {
+        let rules = self.rules_that_free().map(|rule| (rule.age, self.since(&rule).unwrap_or(self.context.now())));
+        rules.filter(|(_, since)| !self.has_waited(*since))
+    }
+
+    fn since(&self, rule: &RetentionRule) -> Option<i64> {
+        Some(self.cluster.catalogue().get::<RuleRecord>(&freeing_name(rule)).ok()??.value.since)
     }
 
     fn has_waited(&self, since: i64) -> bool {
