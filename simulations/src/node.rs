@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use millpond_actors::boot::node::NodeHandle;
-use millpond_actors::boot::{BootError, BootHandles, DataDir, start};
+use millpond_actors::boot::{BootError, BootHandles, DataDir, assemble};
 use millpond_actors::context::NodeContext;
 use millpond_actors::http::server::service::HttpService;
 use millpond_actors::kafka::KafkaHandle;
@@ -676,7 +676,7 @@ impl SimNode {
             halt,
             knobs: self.knobs,
         };
-        let running = start(config, env, handles, data_dir, None, None).await;
+        let running = assemble(config, env, handles, data_dir, None, None).start().await;
         let running = running.map_err(|error| BootError::Actors(error.to_string()))?;
         let up = RunningNode {
             incarnation,

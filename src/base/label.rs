@@ -130,11 +130,7 @@ impl fmt::Display for Labels {
             write!(f, "{name}=\"")?;
             for character in value.chars() {
                 match character {
-                    '"' => f.write_str("\\\"")?,
-                    '\\' => f.write_str("\\\\")?,
-                    '\n' => f.write_str("\\n")?,
-                    '\r' => f.write_str("\\r")?,
-                    '\t' => f.write_str("\\t")?,
+                    '"' | '\\' | '\n' | '\r' | '\t' => write!(f, "{}", character.escape_default())?,
                     other => f.write_char(other)?,
                 }
             }

@@ -66,11 +66,7 @@ impl fmt::Display for QuotedLogqlString<'_> {
         f.write_str("\"")?;
         for c in self.0.chars() {
             match c {
-                '"' => f.write_str("\\\"")?,
-                '\\' => f.write_str("\\\\")?,
-                '\n' => f.write_str("\\n")?,
-                '\r' => f.write_str("\\r")?,
-                '\t' => f.write_str("\\t")?,
+                '"' | '\\' | '\n' | '\r' | '\t' => write!(f, "{}", c.escape_default())?,
                 c if c.is_control() => write!(f, "\\U{:08x}", u32::from(c))?,
                 c => write!(f, "{c}")?,
             }

@@ -32,6 +32,7 @@ use millpond_base::limits::{
 use millpond_base::mutant;
 use zstd::zstd_safe::CParameter;
 
+use super::rows::RecordsSummary;
 use super::{BlockError, get_or_try_init};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"MPBK");
@@ -266,6 +267,13 @@ pub(super) struct BlockHeader {
     pub(super) min_timestamp: i64,
     pub(super) max_timestamp: i64,
     pub(super) raw_bytes: u64,
+}
+
+impl BlockHeader {
+    pub(super) fn summary(&self) -> RecordsSummary {
+        let Self { first_offset, last_offset, rows, min_timestamp, max_timestamp, raw_bytes, .. } = *self;
+        RecordsSummary { first_offset, last_offset, rows: u64::from(rows), min_timestamp, max_timestamp, raw_bytes }
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -161,15 +161,8 @@ impl EncodedBatch {
 
     /// Returns the batch's offset range, time range and size, given that its first record has offset `base`.
     pub fn summary(&self, base: u64) -> RecordsSummary {
-        let header = &self.block.header;
-        RecordsSummary {
-            first_offset: base,
-            last_offset: base.saturating_add(header.last_offset),
-            rows: u64::from(header.rows),
-            min_timestamp: header.min_timestamp,
-            max_timestamp: header.max_timestamp,
-            raw_bytes: header.raw_bytes,
-        }
+        let own = self.block.header.summary();
+        RecordsSummary { first_offset: base, last_offset: base.saturating_add(own.last_offset), ..own }
     }
 
     /// Returns the batch's distinct streams. They all belong to one tenant, unless the batch was made by `join`.

@@ -139,15 +139,7 @@ impl SealedBlockReader {
 
     /// Returns the block's offset range, time range and size.
     pub fn summary(&self) -> RecordsSummary {
-        let header = &self.block.header;
-        RecordsSummary {
-            first_offset: header.first_offset,
-            last_offset: header.last_offset,
-            rows: u64::from(header.rows),
-            min_timestamp: header.min_timestamp,
-            max_timestamp: header.max_timestamp,
-            raw_bytes: header.raw_bytes,
-        }
+        self.block.header.summary()
     }
 
     /// Returns the distinct streams, sorted.

@@ -368,7 +368,7 @@ fn a_group_restarts_from_its_disks_and_trimmed_logs() {
     for at in 1..=3 {
         let through = RaftIndex(at + 2);
         world.trim(at, through);
-        assert_eq!(world.replica(at).first_index(), RaftIndex(at + 3));
+        assert_eq!(world.replica(at).trimmed().index, RaftIndex(at + 2));
         assert_eq!(world.replica(at).position(through), Some(RaftPosition { index: through, term: Term(1) }));
         assert_eq!(world.replica(at).position(RaftIndex(at + 1)), None);
         world.kill(at);

@@ -1,6 +1,6 @@
 //! Starts a node from its configuration: binds the sockets, recovers the data directory and creates the shared handles.
 //!
-//! [`boot`] does this on a real host. The simulation calls [`DataDir::open`] and [`start`] with its own [`Env`].
+//! [`boot`] does this on a real host. The simulation calls [`DataDir::open`] and [`assemble`] with its own [`Env`].
 
 mod data_dir;
 mod error;
@@ -41,7 +41,7 @@ use crate::runtime::host::faults::{FaultFiles, FaultyPeerLink};
 use crate::runtime::host::receivers::HttpReceivers;
 use crate::runtime::host::stores::SystemStores;
 use crate::runtime::host::system::{NoOpPeerLink, ProcessExit, SystemClock, SystemRandom, SystemThreads};
-use crate::runtime::supervision::{ActorError, ROOT, SupervisionTreeHandle, TreeIdentity};
+use crate::runtime::supervision::{ROOT, SupervisionTreeHandle, TreeIdentity};
 use crate::security::secrets;
 use crate::security::tls::NodeTlsContext;
 use crate::tier::Tier;
@@ -64,7 +64,7 @@ pub async fn boot_at(config: Config, build: BuildVersions, clock: Arc<dyn Clock>
     let opened = tokio::task::spawn_blocking(move || {
         let disk: Arc<dyn Disk> = Arc::new(DataDirDisk::open(Path::new(&folder))?.with_faults(disk_faults));
         let data_dir = DataDir::open(&disk, node, options, now, seeds)?;
-        let WalRecoveryReport { files, records, torn_tail, .. } = &data_dir.report;
+        let WalRecoveryReport { files, records, torn_tail } = &data_dir.report;
         let cut = torn_tail.as_ref().map(|(file, offset)| format!("{file} at {offset}"));
         tracing::info!(
             folder, store = %data_dir.identity.identity.store, log_segments = files, log_records = records, torn = cut,
@@ -101,7 +101,8 @@ pub async fn boot_at(config: Config, build: BuildVersions, clock: Arc<dyn Clock>
     let receivers = Arc::new(HttpReceivers::default());
     let env = Env { node, boot, clock, random, disk, stores, receivers, peers, blocking, halt, knobs };
     let listening = Some(ListenerSockets { admin_key, ..listening });
-    start(config, env, handles, data_dir, transport, listening)
+    assemble(config, env, handles, data_dir, transport, listening)
+        .start()
         .await
         .map_err(|error| BootError::Actors(error.to_string()))
 }
@@ -135,20 +136,8 @@ fn peers_of(config: &Config) -> Vec<(NodeId, String)> {
     others.map(|member| (member.id, member.peer.as_str().to_owned())).collect()
 }
 
-/// Starts a node's services. Without `listening`, requests are passed to [`NodeHandle::http`] directly.
-pub async fn start(
-    config: Config,
-    env: Env,
-    handles: BootHandles,
-    data_dir: DataDir,
-    transport: Option<Transport>,
-    listening: Option<ListenerSockets>,
-) -> Result<NodeHandle, ActorError> {
-    assemble(config, env, handles, data_dir, transport, listening).start().await
-}
-
-/// Creates a node's context and services without starting them.
-pub(crate) fn assemble(
+/// Creates a node's context and services. Without `listening`, requests are passed to [`NodeHandle::http`] directly.
+pub fn assemble(
     config: Config,
     env: Env,
     handles: BootHandles,

@@ -4,9 +4,6 @@ use std::time::Duration;
 
 use super::{CATALOGUE_BYTES_PER_KIND_MAX, CATALOGUE_OBJECTS_PER_KIND_MAX, KIB, MIB};
 
-const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3_600);
-
 /// The maximum size of a rule file, and of its contents once aliases are expanded.
 pub const RULE_FILE_BYTES_MAX: usize = 16 * MIB;
 /// The maximum size of one group's YAML in a request, which is enough for `RULES_PER_GROUP_MAX` rules with long annotations.
@@ -26,11 +23,11 @@ pub const RULE_PARTS_MAX: usize = 64;
 /// The maximum number of regular expressions in the templates of a group. Every node keeps them compiled.
 pub const RULE_GROUP_REGEXES_MAX: usize = 1_000;
 /// The default time between a group's evaluations, as in Prometheus.
-pub const RULE_INTERVAL: Duration = MINUTE;
+pub const RULE_INTERVAL: Duration = Duration::from_mins(1);
 /// The shortest interval.
 pub const RULE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The longest duration in a rule file.
-pub const RULE_DURATION_MAX: Duration = HOUR.saturating_mul(366 * 24);
+pub const RULE_DURATION_MAX: Duration = Duration::from_hours(366 * 24);
 /// The maximum size of a group or a rule's state after decompression.
 pub const RULE_OBJECT_RAW_BYTES_MAX: usize = 8 * MIB;
 /// The maximum size of an alert's labels, so that its history fits in a record's fields.
@@ -43,13 +40,13 @@ pub const RULE_QUERIES_MAX: usize = 4;
 /// The number of those that one tenant may use, so that its slow rules do not delay others'.
 pub const RULE_QUERIES_PER_TENANT_MAX: usize = 2;
 /// The age up to which missed evaluations are made up for.
-pub const RULE_CATCH_UP_MAX: Duration = HOUR;
+pub const RULE_CATCH_UP_MAX: Duration = Duration::from_hours(1);
 /// The first and the longest pause after a transient failure to evaluate or notify.
 pub const RULE_RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 /// The number of timeouts after which an evaluation is skipped.
 pub const RULE_TIMEOUTS_MAX: u32 = 3;
 /// The interval at which the evaluator stores how far all rules have been evaluated. Its successor repeats the rest.
-pub const RULE_CHECKPOINT_EVERY: Duration = MINUTE;
+pub const RULE_CHECKPOINT_EVERY: Duration = Duration::from_mins(1);
 /// The timeout for the evaluator's report on the health of rules.
 pub const RULE_REPORT_DEADLINE: Duration = Duration::from_secs(2);
 /// The maximum length of an error in that report, so that it fits in one message even if every rule fails.
@@ -60,7 +57,7 @@ pub const MATCH_POLL: Duration = Duration::from_secs(1);
 /// The maximum number of records that a match rule reads from a shard at once.
 pub const MATCH_RECORDS_PER_READ: u32 = 2_000;
 /// The interval at which a match rule without matches stores its offsets. After a failover it reads the rest again.
-pub const MATCH_CHECKPOINT_EVERY: Duration = MINUTE.saturating_mul(10);
+pub const MATCH_CHECKPOINT_EVERY: Duration = Duration::from_mins(10);
 /// The maximum number of label sets in a match rule's notification. Further records are counted together.
 pub const MATCH_GROUPS_MAX: usize = 50;
 
@@ -75,14 +72,14 @@ pub const ALERT_LINES_DEADLINE: Duration = Duration::from_secs(5);
 /// The length at which an expanded annotation is cut.
 pub const ALERT_ANNOTATION_BYTES_MAX: usize = 16 * KIB;
 /// The interval at which firing alerts are sent to Alertmanager again, as in Prometheus.
-pub const ALERT_RESEND_EVERY: Duration = MINUTE;
+pub const ALERT_RESEND_EVERY: Duration = Duration::from_mins(1);
 /// How long Alertmanager holds a match or an alert that ended before it was sent. It exceeds the default `group_interval`, within
 /// which Alertmanager would notify nobody.
-pub const ALERT_HOLD: Duration = MINUTE.saturating_mul(6);
+pub const ALERT_HOLD: Duration = Duration::from_mins(6);
 /// The interval of reminders to webhooks and Slack, which is Alertmanager's default.
-pub const ALERT_REMINDER_EVERY: Duration = HOUR.saturating_mul(4);
+pub const ALERT_REMINDER_EVERY: Duration = Duration::from_hours(4);
 /// The time for which a notification is retried.
-pub const NOTIFICATION_AGE_MAX: Duration = HOUR.saturating_mul(24);
+pub const NOTIFICATION_AGE_MAX: Duration = Duration::from_hours(24);
 /// The maximum number of a rule's notifications that wait for a receiver: a day of one per minute.
 pub const NOTIFICATIONS_WAITING_MAX: usize = 1_500;
 /// The timeout for a request to a receiver.
@@ -90,7 +87,7 @@ pub const RECEIVER_DEADLINE: Duration = Duration::from_secs(10);
 /// The number of concurrent requests to a receiver other than Slack.
 pub const RECEIVER_REQUESTS_MAX: usize = 4;
 /// The longest `Retry-After` that is obeyed.
-pub const RECEIVER_RETRY_AFTER_MAX: Duration = MINUTE.saturating_mul(10);
+pub const RECEIVER_RETRY_AFTER_MAX: Duration = Duration::from_mins(10);
 /// The time between two messages to a Slack webhook, which is Slack's rate limit.
 pub const SLACK_MESSAGE_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of alerts that a Slack message describes, which keeps it below Slack's limit of 40,000 characters.

@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use super::{KIB, MIB};
 
-const HOUR: Duration = Duration::from_secs(3_600);
-
 /// The maximum size of one object in the catalogue at cluster version 7.
 pub const CATALOGUE_OBJECT_BYTES_MAX: usize = 64 * KIB;
 /// Replaces `CATALOGUE_OBJECT_BYTES_MAX` from cluster version 8. A command that stores such an object fits in a Raft entry.
@@ -28,13 +26,13 @@ pub const DELETES_FINISHED_KEPT: usize = 1_000;
 /// The maximum length of a delete request's query. All open requests fit in the catalogue.
 pub const DELETE_QUERY_BYTES_MAX: usize = 16 * KIB;
 /// The default time during which a delete can be cancelled, as in Loki.
-pub const DELETE_GRACE: Duration = HOUR.saturating_mul(24);
+pub const DELETE_GRACE: Duration = Duration::from_hours(24);
 /// The default time from a delete request until its records must be gone.
-pub const DELETE_DEADLINE: Duration = HOUR.saturating_mul(7 * 24);
+pub const DELETE_DEADLINE: Duration = Duration::from_hours(7 * 24);
 /// The longest grace period, deadline, or delay before a retention rule frees records.
-pub const DELETE_DELAY_MAX: Duration = HOUR.saturating_mul(90 * 24);
+pub const DELETE_DELAY_MAX: Duration = Duration::from_hours(90 * 24);
 /// The default time for which a new or changed retention rule only hides records.
-pub const RETENTION_FREE_AFTER: Duration = HOUR.saturating_mul(24);
+pub const RETENTION_FREE_AFTER: Duration = Duration::from_hours(24);
 /// How often the cluster records its time.
 pub const CLOCK_RECORD_INTERVAL: Duration = Duration::from_secs(600);
 /// A greater difference from the recorded time is a jump, which expires nothing at first.

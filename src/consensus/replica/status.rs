@@ -117,10 +117,6 @@ impl RaftReplica {
         self.pending.iter().map(|pending| pending.messages.len().max(1)).sum()
     }
 
-    pub fn first_index(&self) -> RaftIndex {
-        RaftIndex(self.trimmed().index.0 + 1)
-    }
-
     pub fn last_index(&self) -> RaftIndex {
         RaftIndex(self.raw.raft.raft_log.last_index())
     }

@@ -235,21 +235,8 @@ fn not<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, Templat
     Ok(TemplateValue::Bool(!call.args[0].is_true()))
 }
 
-/// Returns the number of bytes in a string, or of elements in a list or map.
 fn len<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
-    let length = match &call.args[0] {
-        TemplateValue::Text(text) => text.len(),
-        TemplateValue::List(list) => list.len(),
-        TemplateValue::Map(map) => map.len(),
-        TemplateValue::Nil
-        | TemplateValue::Bool(_)
-        | TemplateValue::Int(_)
-        | TemplateValue::Float(_)
-        | TemplateValue::Time(_)
-        | TemplateValue::Labels => {
-            return Err(call.mismatch(0, "string, list or map"));
-        }
-    };
+    let length = call.args[0].len().ok_or_else(|| call.mismatch(0, "string, list or map"))?;
     Ok(TemplateValue::Int(length as i64))
 }
 
@@ -285,17 +272,8 @@ fn index<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, Templ
 
 /// Returns a half-open range of a string or list.
 fn slice<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
-    let length = match &call.args[0] {
-        TemplateValue::Text(text) => text.len(),
-        TemplateValue::List(list) => list.len(),
-        TemplateValue::Nil
-        | TemplateValue::Bool(_)
-        | TemplateValue::Int(_)
-        | TemplateValue::Float(_)
-        | TemplateValue::Time(_)
-        | TemplateValue::Map(_)
-        | TemplateValue::Labels => return Err(call.mismatch(0, "string or list")),
-    };
+    let length = call.args[0].len().filter(|_| !matches!(call.args[0], TemplateValue::Map(_)));
+    let length = length.ok_or_else(|| call.mismatch(0, "string or list"))?;
     let bound = |at: usize, absent: usize| {
         if at >= call.args.len() {
             return Ok(absent);

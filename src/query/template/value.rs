@@ -47,6 +47,16 @@ impl<'a> TemplateValue<'a> {
         }
     }
 
+    /// Returns the number of bytes in a string, or of elements in a list or map.
+    pub(super) fn len(&self) -> Option<usize> {
+        match self {
+            Self::Text(text) => Some(text.len()),
+            Self::List(list) => Some(list.len()),
+            Self::Map(map) => Some(map.len()),
+            Self::Nil | Self::Bool(_) | Self::Int(_) | Self::Float(_) | Self::Time(_) | Self::Labels => None,
+        }
+    }
+
     /// Returns true if the value is neither zero nor empty.
     pub(super) fn is_true(&self) -> bool {
         match self {

@@ -153,8 +153,6 @@ pub struct WalRecoveryReport {
     pub files: usize,
     /// The number of WAL records read, excluding the marker that starts each group commit.
     pub records: u64,
-    /// Bytes of the last file's records that were rewritten and synced.
-    pub rewritten_bytes: u64,
     /// The file and offset at which a torn tail was truncated. Nothing after it had been acknowledged.
     pub torn_tail: Option<(String, u64)>,
 }

@@ -245,7 +245,6 @@ impl WalReplay {
         let (records, chain) = self.rewrite(&tail, from, &header)?;
         self.index.check()?;
         header.durable = RECORDS_AT + records.len() as u64;
-        self.report.rewritten_bytes = records.len() as u64;
         publish(&file, &records, &header)?;
         files.sync_dir()?;
         let new = WalFile { file, header, end: header.durable, chain };

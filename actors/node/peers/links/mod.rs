@@ -213,6 +213,7 @@ struct LinksShared {
     cluster: OnceLock<watch::Receiver<Arc<ClusterState>>>,
     /// The address and data directory of a duplicate process with this node's ID, if a peer has reported one.
     duplicate: watch::Sender<Option<(String, Option<DataDirId>)>>,
+    /// The frames that were malformed, addressed to another node, or sent by an unknown node.
     unroutable_frames: AtomicU64,
 }
 
@@ -371,11 +372,6 @@ impl PeerLinks {
     /// Subscribes to a peer's status until the peer is removed. Returns `None` if the node is not a peer.
     pub fn watch(&self, peer: NodeId) -> Option<watch::Receiver<PeerLinkReport>> {
         self.shared.peer_set.borrow().peers.get(&peer).map(|peer| peer.report.subscribe())
-    }
-
-    /// Returns the number of frames dropped because they were malformed, addressed to another node, or sent by an unknown node.
-    pub fn unroutable_frames(&self) -> u64 {
-        self.shared.unroutable_frames.load(Ordering::Relaxed)
     }
 
     /// Routes a frame from the transport to the sender's peer link.

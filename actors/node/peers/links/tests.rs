@@ -386,11 +386,15 @@ async fn rejected_handshake_is_reported_with_the_reason() {
     assert_eq!(one.node.states.lock().unwrap().last(), Some(&PeerState::Connected));
 }
 
+fn unroutable_frames(links: &PeerLinks) -> u64 {
+    links.shared.unroutable_frames.load(Ordering::Relaxed)
+}
+
 #[tokio::test(start_paused = true)]
 async fn unroutable_frames_are_counted() {
     let (_wire, one, _two) = pair().await;
     one.links.receive_frame(PeerFrame { header: Bytes::from_static(b"?"), payload: Bytes::new() });
-    assert_eq!(one.links.unroutable_frames(), 1);
+    assert_eq!(unroutable_frames(&one.links), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -417,9 +421,9 @@ async fn a_member_is_a_peer_from_when_it_is_added_until_it_is_removed() {
     assert_eq!(link.state(), ActorState::Stopped);
     assert!(one.record("peer-link-2").is_none(), "the peer link should be removed from the supervision tree");
     assert_eq!(one.node.states.lock().unwrap().last(), Some(&PeerState::Closed));
-    let strays = one.links.unroutable_frames();
+    let strays = unroutable_frames(&one.links);
     wait_for_state(&two, 1, &PeerState::Suspected).await;
-    assert!(one.links.unroutable_frames() > strays, "frames from a removed node should be dropped");
+    assert!(unroutable_frames(&one.links) > strays, "frames from a removed node should be dropped");
     assert!(one.record("peer-link-2").is_none());
 }
 
