@@ -286,6 +286,12 @@ fn a_match_rule_that_stores_its_offsets_early_is_detected() {
     assert_plan_detects("match-offsets-stored-early");
 }
 
+/// Few seeds keep a shard unreadable for a whole evaluation while the metadata group has a leader.
+#[test]
+fn a_rule_that_counts_an_unread_shard_as_zero_is_detected() {
+    assert_plan_detects("unread-shard-counts-as-zero");
+}
+
 /// Bug (seed 35): the store was unmounted between a check and the marker that followed it. That marker then made the empty mount point pass
 /// for the store.
 ///

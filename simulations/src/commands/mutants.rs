@@ -27,7 +27,7 @@ fn names() -> Vec<String> {
 use names as block_mutants;
 
 /// The bugs that `--fast` injects. Each is detected by an early seed. Together they exercise several checks.
-const FAST: [&str; 22] = [
+const FAST: [&str; 21] = [
     "ack-before-sync",
     "broken-link-leads",
     "commit-acknowledged-early",
@@ -48,7 +48,6 @@ const FAST: [&str; 22] = [
     "stale-member-commits",
     "stream-before-remembered",
     "tail-skips",
-    "unread-shard-counts-as-zero",
     "value-lookup-keeps-case",
 ];
 /// The bugs that only seeds with rules can detect.
@@ -58,7 +57,7 @@ const RULE_MUTANTS: [&str; 4] =
 const PIPELINE_MUTANT: &str = "pipeline-before-routing";
 /// The bug that only seeds with Kafka clients can detect.
 const KAFKA_MUTANT: &str = "producer-sequence-unchecked";
-/// The seed at which `--fast` starts for the bugs in rules. Any would do, but the seeds from here on detect all four at little cost.
+/// The seed at which `--fast` starts for the bugs in rules. Any would do, but the seeds from here on detect them at little cost.
 const FAST_RULE_SEEDS_FROM: u64 = 27;
 pub(crate) const HOW_TO_BUILD: &str = "release builds have no mutants; build without `--release`";
 /// Maximum number of seeds with `--fast`.
