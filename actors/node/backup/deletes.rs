@@ -93,13 +93,14 @@ async fn save_at(context: &NodeContext, location: &BackupLocation) -> Result<(),
                 // This succeeds for a shared directory. It proves nothing about another one, so the error stands.
                 drop(save_here(context, location).await);
             }
-            saved
+            saved.map_err(|why| format!("on node {node}, {why}"))
         }
     };
     saved.map_err(|why| {
+        let first = if locations::is_scheduled(context, url) { "remove it from `[backup]` and " } else { "" };
         format!(
             "cannot save the delete requests in the backup store {url}: {why}; none can finish until it is reachable, or, if it is \
-             gone for good, until you run `millpond backup forget {url}`"
+             gone for good, until you {first}run `millpond backup forget {url}`"
         )
     })
 }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState, NotOwned, UndecodableObject, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::NodeId;
+use millpond_core::limits::BACKUP_HOLDERS_DEADLINE;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::store::{BackupStore, BackupStoreError};
@@ -65,6 +67,13 @@ impl BackupLocation {
         Self { url: url.clone(), node: url.as_str().starts_with("file:").then_some(writer) }
     }
 
+    /// Returns one location for each claim that a member may have on a store.
+    fn of_members(cluster: &ClusterState, url: &BackupStoreUrl) -> Vec<Self> {
+        let mut locations: Vec<_> = cluster.members().keys().map(|node| Self::new(url, *node)).collect();
+        locations.dedup();
+        locations
+    }
+
     pub(crate) fn ownership<'a>(&self, context: &'a NodeContext) -> Ownership<'a> {
         Ownership::of_backups(context, self.url.as_str(), self.node)
     }
@@ -85,11 +94,12 @@ impl BackupLocation {
             (self.ownership(context), context.config(), context.state.cluster().borrow().clone());
         // All nodes must share the directory of the schedule.
         let is_scheduled = is_scheduled(context, &self.url);
+        let origins = origins(&cluster, &self.url)?;
         let is_used = self.is_recorded(context)
+            || !origins.is_empty()
             || (is_scheduled || self.node.is_none())
-                && known_urls(&cluster)?.iter().any(|url| url.is(self.url.as_str()));
-        let is_other = |origin: &Versioned<OriginStore>| origin.value.owner != config.cluster.name.as_str();
-        if let Some(origin) = origins(&cluster, &self.url)?.into_iter().find(is_other) {
+                && recorded_urls(&cluster)?.iter().any(|url| url.is(self.url.as_str()));
+        if let Some(origin) = origins.into_iter().find(|origin| origin.value.owner != config.cluster.name.as_str()) {
             return Err(ownership.refusal(NotOwned::OtherName(origin.value.owner)));
         }
         let has_marked = |node: &NodeId| !Self::new(&self.url, *node).ownership(context).lacks_marker();
@@ -183,16 +193,17 @@ pub async fn forget(context: &NodeContext, url: &BackupStoreUrl) -> Result<bool,
         let command = origin_command(location.value.url.clone(), context.config().cluster.name.as_str());
         change_catalogue(context, command).await?;
     }
+    let is_known = !locations.is_empty() || !origins.is_empty();
+    for writer in BackupLocation::of_members(&cluster, url).iter().filter(|_| is_known && !stays) {
+        writer.ownership(context).release().await?;
+    }
     for origin in origins.iter().filter(|_| !stays) {
         change_catalogue(context, origin.remove()).await?;
     }
     for location in &locations {
-        if !stays {
-            location.value.ownership(context).release().await?;
-        }
         change_catalogue(context, location.remove()).await?;
     }
-    Ok(!locations.is_empty() || !origins.is_empty())
+    Ok(is_known)
 }
 
 /// Returns another node that has backed up to a directory at `url`, unless this node has too or all nodes share it.
@@ -216,9 +227,9 @@ pub async fn adopt(
     has_backups: bool,
 ) -> Result<(), OwnershipError> {
     let cluster = context.current_cluster().await?;
-    let mut writers: Vec<_> = cluster.members().keys().map(|node| BackupLocation::new(url, *node)).collect();
-    writers.dedup();
-    for writer in writers.iter().filter(|_| !has_backups || is_scheduled(context, url)) {
+    for writer in
+        BackupLocation::of_members(&cluster, url).iter().filter(|_| !has_backups || is_scheduled(context, url))
+    {
         writer.ownership(context).adopt().await?;
     }
     // A store that was moved also has the markers of its old URL.
@@ -234,6 +245,29 @@ pub async fn adopt(
     for origin in origins(&cluster, url)? {
         let owner = context.config().cluster.name.as_str().to_owned();
         change_catalogue(context, origin.replace(&OriginStore { owner, ..origin.value.clone() })).await?;
+    }
+    // A store that was detached, moved, or first used after the state that a rollback returned to is unknown, and would get no deletes.
+    if has_backups { Ok(record(context, url, context.env.node).await?) } else { know(context, url).await }
+}
+
+/// Records a store unless the cluster knows it.
+async fn know(context: &NodeContext, url: &BackupStoreUrl) -> Result<(), OwnershipError> {
+    let Some(command) = record_origin(context, &*context.current_cluster().await?, url.clone())? else { return Ok(()) };
+    Ok(change_catalogue(context, command).await?)
+}
+
+/// Revokes the claims on a directory that lacks a backup which is being restored from the same path. It is probably a mount point, which
+/// the cluster has taken for a new store.
+pub(super) async fn expect_backup(context: &NodeContext, url: &BackupStoreUrl, id: &str) -> Result<(), OwnershipError> {
+    let list = async { open_store(context, url.clone(), false).await.ok()?.backups().await.ok() };
+    if !url.as_str().starts_with("file:")
+        || timeout(BACKUP_HOLDERS_DEADLINE, list).await.ok().flatten().is_some_and(|ids| ids.iter().any(|it| it == id))
+    {
+        return Ok(());
+    }
+    let writers = BackupLocation::of_members(&*context.current_cluster().await?, url);
+    for writer in writers.iter().filter(|it| it.node == Some(context.env.node) || is_scheduled(context, url)) {
+        writer.ownership(context).revoke().await?;
     }
     Ok(())
 }
@@ -267,9 +301,6 @@ pub(crate) async fn replace(
     for location in locations.iter().filter(|location| location.value.url == *from) {
         record(context, to, location.value.node.unwrap_or(context.env.node)).await?;
     }
-    let origin = record_origin(context, &*context.current_cluster().await?, to.clone())?;
-    if let Some(command) = origin {
-        change_catalogue(context, command).await?;
-    }
+    know(context, to).await?;
     forget(context, from).await.map(drop)
 }

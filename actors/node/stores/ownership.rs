@@ -137,22 +137,32 @@ impl<'a> Ownership<'a> {
             return Ok(());
         }
         for claim in self.all_claims(store).await? {
-            match claim.inspect(store).await {
-                // Its markers came with a copy of another store, which has gone on since.
-                Err(OwnershipError::NotOwned { why: NotOwned::Outdated, .. }) if claim.name != self.name => {}
-                outcome => drop(outcome?),
-            }
+            claim.inspect(store).await?;
         }
         Ok(())
     }
 
-    /// Returns this claim, and the cluster's others that have markers in this backup store.
-    pub async fn all_claims(&self, store: &dyn ObjectStore) -> Result<Vec<Self>, StoreError> {
+    /// Returns this claim, and the cluster's others that have markers in this backup store. Those of another URL came with a move or
+    /// a copy, and that store may have gone on since. So they count only if they show another owner.
+    pub async fn all_claims(&self, store: &dyn ObjectStore) -> Result<Vec<Self>, OwnershipError> {
         let (objects, cluster) = (store.list(MARKERS_DIR.to_owned()).await?, self.name.split('-').next());
         let dirs = objects.iter().filter_map(|object| Some(object.split_once('/')?.0));
         let own = dirs.filter(|dir| dir.split('-').next() == cluster && !dir.ends_with(TIER));
         let names: BTreeSet<String> = own.chain([self.name.as_str()]).map(str::to_owned).collect();
-        Ok(names.into_iter().map(|name| Self { context: self.context, url: self.url.clone(), name }).collect())
+        let mut claims = Vec::new();
+        for claim in names.into_iter().map(|name| Self { context: self.context, url: self.url.clone(), name }) {
+            if claim.name.split('-').nth(1) != self.name.split('-').nth(1) {
+                match claim.inspect(store).await {
+                    Ok(_) | Err(OwnershipError::NotOwned { why: NotOwned::Unmarked | NotOwned::Outdated, .. }) => {
+                        continue;
+                    }
+                    Err(OwnershipError::NotOwned { .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            claims.push(claim);
+        }
+        Ok(claims)
     }
 
     async fn inspect(
@@ -244,7 +254,16 @@ impl<'a> Ownership<'a> {
 
     /// Accepts an empty store at the URL from now on. One that another cluster owns is still refused.
     pub async fn release(&self) -> Result<(), OwnershipError> {
+        self.set_anchor(None).await
+    }
+
+    /// Refuses whatever is at the URL until it is adopted. No store has the marker 0.
+    pub async fn revoke(&self) -> Result<(), OwnershipError> {
+        self.set_anchor(Some(0)).await
+    }
+
+    async fn set_anchor(&self, anchor: Option<u64>) -> Result<(), OwnershipError> {
         let Some(old) = self.current_claim().await? else { return Ok(()) };
-        self.replace(Some(&old), &StoreClaim { anchor: None, ..old.value.clone() }).await
+        self.replace(Some(&old), &StoreClaim { anchor, ..old.value.clone() }).await
     }
 }

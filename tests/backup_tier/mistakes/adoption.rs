@@ -1,5 +1,7 @@
 //! What `store adopt` and `backup forget` accept, and what they keep refusing.
 
+use millpond_core::backup::{RestoreOrigin, RestoreProgress};
+
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -262,4 +264,61 @@ async fn the_emptied_store_of_the_schedule_is_adopted_for_all_nodes_also_while_i
         if error.contains("Mount the right one") { Ok(()) } else { Err(error) }
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_that_was_detached_gets_deletes_again_once_it_is_adopted() {
+    let source = Source::start(1, "1h").await;
+    let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
+    for command in ["detach", "adopt"] {
+        source.change_store(&[command, &url(&source.path("backups")), "-y"]).await.unwrap();
+    }
+    source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    assert_eq!(source.restore(&id).await.0, unmarked(&original));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_and_its_copy_can_be_adopted_in_any_order() {
+    let source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    copy_dir(&source.path("backups"), &source.path("copy"));
+    for adopted in ["copy", "backups"] {
+        source.change_store(&["adopt", &url(&source.path(adopted)), "-y"]).await.unwrap();
+        source.back_up(1, "backups").await;
+        source.back_up(1, "copy").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mount_point_does_not_pass_for_the_store_that_a_cluster_was_restored_from() {
+    for is_used_before_the_restore in [false, true] {
+        let source = Source::start(1, "1h").await;
+        let (id, _) = source.back_up(1, "backups").await;
+        let (mount, share) = (source.path("backups"), source.path("share"));
+        let mut target = TestCluster::prepare_single(1);
+        target.start_all().await;
+        let (store, node) = (url(&mount), target.url(1));
+        let back_up = ["backup", "run", &store, "--node", &node];
+        let restore = ["restore", "--from", &store, "--backup", &id, "--to", &node];
+        if is_used_before_the_restore {
+            // The command reads its own host's directory, so this tells the node of a backup that its directory lacks.
+            fs::rename(&mount, &share).unwrap();
+            target.run(&back_up).await;
+            let origin =
+                RestoreOrigin { cluster: 1, store: store.clone(), history: None, ends: Vec::new(), began: now() };
+            let progress = RestoreProgress { backup: id.clone(), origin: Some(origin), ..RestoreProgress::default() };
+            let progress = serde_json::to_string(&progress).unwrap();
+            assert_eq!(target.post(1, "/api/v1/restore/progress", "application/json", progress).await.status, 200);
+        } else {
+            target.run(&restore).await;
+            fs::rename(&mount, &share).unwrap();
+            fs::create_dir(&mount).unwrap();
+        }
+        assert!(target.run_failing(&back_up).await.contains("Mount the right one"));
+        fs::remove_dir_all(&mount).unwrap();
+        fs::rename(&share, &mount).unwrap();
+        target.run(&["store", "adopt", &store, "-y", "--node", &node]).await;
+        target.run(&back_up).await;
+    }
 }

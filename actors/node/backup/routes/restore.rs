@@ -62,6 +62,8 @@ async fn save_progress(context: NodeContext, request: Request) -> Result<Respons
     let mut commands = Vec::new();
     if let Some(origin) = stored.value.origin.as_ref().filter(|_| stored.version.0 == 0) {
         commands = inherit(&context, &cluster, origin)?;
+        let store = BackupStoreUrl::try_from(origin.store.clone()).map_err(RequestError::bad_request)?;
+        locations::expect_backup(&context, &store, &stored.name).await.map_err(unavailable)?;
     }
     for command in commands.into_iter().chain([stored.replace(&stored.value)]) {
         change_catalogue(&context, command).await.map_err(unavailable)?;
