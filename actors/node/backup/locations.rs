@@ -232,15 +232,8 @@ pub async fn adopt(
     {
         writer.ownership(context).adopt().await?;
     }
-    // A store that was moved also has the markers of its old URL.
     if let Some(store) = store {
-        for claim in BackupLocation::new(url, context.env.node).ownership(context).all_claims(store.markers()).await? {
-            claim.adopt().await?;
-            if has_backups {
-                context.current_cluster().await?;
-                claim.claim(store.markers()).await?;
-            }
-        }
+        BackupLocation::new(url, context.env.node).ownership(context).adopt_all(store.markers(), has_backups).await?;
     }
     for origin in origins(&cluster, url)? {
         let owner = context.config().cluster.name.as_str().to_owned();
@@ -256,18 +249,24 @@ async fn know(context: &NodeContext, url: &BackupStoreUrl) -> Result<(), Ownersh
     Ok(change_catalogue(context, command).await?)
 }
 
-/// Revokes the claims on a directory that lacks a backup which is being restored from the same path. It is probably a mount point, which
-/// the cluster has taken for a new store.
-pub(super) async fn expect_backup(context: &NodeContext, url: &BackupStoreUrl, id: &str) -> Result<(), OwnershipError> {
-    let list = async { open_store(context, url.clone(), false).await.ok()?.backups().await.ok() };
-    if !url.as_str().starts_with("file:")
-        || timeout(BACKUP_HOLDERS_DEADLINE, list).await.ok().flatten().is_some_and(|ids| ids.iter().any(|it| it == id))
-    {
-        return Ok(());
-    }
-    let writers = BackupLocation::of_members(&*context.current_cluster().await?, url);
-    for writer in writers.iter().filter(|it| it.node == Some(context.env.node) || is_scheduled(context, url)) {
-        writer.ownership(context).revoke().await?;
+/// Revokes the claims on a directory of an ancestor, unless it has their markers and a backup that `is_expected`. Otherwise the cluster has
+/// probably taken a mount point for a new store.
+pub(super) async fn expect_backup(
+    context: &NodeContext,
+    url: &BackupStoreUrl,
+    is_expected: impl Fn(&String) -> bool,
+) -> Result<(), OwnershipError> {
+    let mut writers = BackupLocation::of_members(&*context.current_cluster().await?, url);
+    writers.retain(|it| it.node.is_some_and(|node| node == context.env.node || is_scheduled(context, url)));
+    for claim in writers.iter().map(|writer| writer.ownership(context)).filter(|claim| !claim.is_unclaimed()) {
+        let is_right = async {
+            let store = open_store(context, url.clone(), false).await.ok()?;
+            claim.check(store.markers()).await.ok()?;
+            store.backups().await.ok()?.iter().any(&is_expected).then_some(())
+        };
+        if timeout(BACKUP_HOLDERS_DEADLINE, is_right).await.ok().flatten().is_none() {
+            claim.revoke().await?;
+        }
     }
     Ok(())
 }

@@ -42,15 +42,9 @@ impl ShardReader {
 }
 
 pub(super) fn found(partial: PartialResult) -> Result<PartialRecords, QueryError> {
-    match partial.found {
-        PartialData::Records(found) => Ok(found),
-        PartialData::Counts(_)
-        | PartialData::Folds(_)
-        | PartialData::Texts(_)
-        | PartialData::Series(_)
-        | PartialData::Overview(_) => {
-            let why = "the result type does not match the request".to_owned();
-            Err(QueryError::Codec { what: "partial result".to_owned(), version: None, why })
-        }
-    }
+    let PartialData::Records(found) = partial.found else {
+        let why = "the result type does not match the request".to_owned();
+        return Err(QueryError::Codec { what: "partial result".to_owned(), version: None, why });
+    };
+    Ok(found)
 }

@@ -158,12 +158,13 @@ impl StorageHandle {
         url: &BackupStoreUrl,
         request: &AdoptRequest,
     ) -> Outcome<Option<String>> {
-        let mut is_store = locations::is_scheduled(&self.context, url)
+        let is_known = locations::is_scheduled(&self.context, url)
             || locations::known_urls(cluster)?.iter().any(|known| url.is(known.as_str()));
-        let (store, mut newest) = (locations::open_store(&self.context, url.clone(), false).await.ok(), None);
+        let store = locations::open_store(&self.context, url.clone(), false).await.ok();
+        let (mut has_backups, mut newest) = (false, None);
         // A directory that is gone has no requests.
         if let (Some(store), Some(id)) = (&store, cluster.id()) {
-            is_store = is_store || !store.backups().await?.is_empty();
+            has_backups = !store.backups().await?.is_empty();
             let saved: Vec<_> = store.saved_deletes(id).await?.into_iter().flatten().collect();
             for ignored in self.take_over(cluster, saved.clone(), request).await? {
                 store.remove_saved_delete(id, &ignored.id).await?;
@@ -177,23 +178,24 @@ impl StorageHandle {
             }
             newest = store.newest(id).await?.map(|manifest| manifest.id);
         }
-        if !is_store && self.former_tiers(cluster.catalogue()).await?.iter().any(|former| url.is(former)) {
-            return Err(Refused(format!(
-                "{url} is a copy that a recovery made for another cluster. If none uses it, remove it with the store's tools"
-            )));
-        }
-        if !is_store {
+        if !is_known && !has_backups {
             let tier = self.context.tier.url().map(|tier| format!(", whose tier is {tier}")).unwrap_or_default();
-            return Err(Refused(format!(
-                "{url} has no backups, and is no store of this cluster{tier}; check its spelling"
-            )));
+            return Err(Refused(
+                if self.former_tiers(cluster.catalogue()).await?.iter().any(|former| url.is(former)) {
+                    format!(
+                        "{url} is a copy that a recovery made for another cluster. If none uses it, remove it with the store's tools"
+                    )
+                } else {
+                    format!("{url} has no backups, and is no store of this cluster{tier}; check its spelling")
+                },
+            ));
         }
         if let Some(node) = locations::foreign_writer(&self.context, url)?.filter(|_| newest.is_none()) {
             return Err(Refused(format!(
                 "node {node} backs up to {url}, and this node sees no backup there; ask that node"
             )));
         }
-        locations::adopt(&self.context, url, store.as_ref(), newest.is_some()).await?;
+        locations::adopt(&self.context, url, store.as_ref(), has_backups).await?;
         Ok(newest)
     }
 

@@ -144,14 +144,14 @@ impl<'a> Ownership<'a> {
 
     /// Returns this claim, and the cluster's others that have markers in this backup store. Those of another URL came with a move or
     /// a copy, and that store may have gone on since. So they count only if they show another owner.
-    pub async fn all_claims(&self, store: &dyn ObjectStore) -> Result<Vec<Self>, OwnershipError> {
+    async fn all_claims(&self, store: &dyn ObjectStore) -> Result<Vec<Self>, OwnershipError> {
         let (objects, cluster) = (store.list(MARKERS_DIR.to_owned()).await?, self.name.split('-').next());
         let dirs = objects.iter().filter_map(|object| Some(object.split_once('/')?.0));
         let own = dirs.filter(|dir| dir.split('-').next() == cluster && !dir.ends_with(TIER));
         let names: BTreeSet<String> = own.chain([self.name.as_str()]).map(str::to_owned).collect();
         let mut claims = Vec::new();
         for claim in names.into_iter().map(|name| Self { context: self.context, url: self.url.clone(), name }) {
-            if claim.name.split('-').nth(1) != self.name.split('-').nth(1) {
+            if !self.has_url_of(&claim) {
                 match claim.inspect(store).await {
                     Ok(_) | Err(OwnershipError::NotOwned { why: NotOwned::Unmarked | NotOwned::Outdated, .. }) => {
                         continue;
@@ -163,6 +163,29 @@ impl<'a> Ownership<'a> {
             claims.push(claim);
         }
         Ok(claims)
+    }
+
+    fn has_url_of(&self, other: &Self) -> bool {
+        self.name.split('-').nth(1) == other.name.split('-').nth(1)
+    }
+
+    /// Adopts every claim that has markers in this backup store, and marks them at once if `must_mark`. The claim on another URL stays
+    /// as it is, because it also guards the store there; its markers are removed instead.
+    pub async fn adopt_all(&self, store: &dyn ObjectStore, must_mark: bool) -> Result<(), OwnershipError> {
+        for claim in self.all_claims(store).await? {
+            if !self.has_url_of(&claim) {
+                for marker in store.list(format!("{MARKERS_DIR}/{}", claim.name)).await? {
+                    store.delete(format!("{MARKERS_DIR}/{}/{marker}", claim.name)).await?;
+                }
+                continue;
+            }
+            claim.adopt().await?;
+            self.context.current_cluster().await?;
+            if must_mark && let Err(error) = claim.claim(store).await {
+                return claim.revoke().await.and(Err(error));
+            }
+        }
+        Ok(())
     }
 
     async fn inspect(

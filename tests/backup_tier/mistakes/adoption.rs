@@ -1,7 +1,5 @@
 //! What `store adopt` and `backup forget` accept, and what they keep refusing.
 
-use millpond_core::backup::{RestoreOrigin, RestoreProgress};
-
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -291,34 +289,43 @@ async fn a_store_and_its_copy_can_be_adopted_in_any_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn adopting_a_copy_of_a_store_gives_a_renamed_cluster_no_hold_on_the_original() {
+    let mut source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    copy_dir(&source.path("backups"), &source.path("copy"));
+    source.restart(|_, settings| settings.replacen("name = \"", "name = \"staging-", 1)).await;
+    source.change_store(&["adopt", &url(&source.path("copy")), "-y"]).await.unwrap();
+    source.back_up(1, "copy").await;
+    source.change_store(&["detach", &url(&source.path("backups")), "-y"]).await.unwrap();
+    assert!(source.refused_backup().await.contains("it belongs to the cluster"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mount_point_does_not_pass_for_the_store_that_a_cluster_was_restored_from() {
-    for is_used_before_the_restore in [false, true] {
+    for (is_used_before, is_adopted_after) in [(false, false), (false, true), (true, false)] {
         let source = Source::start(1, "1h").await;
         let (id, _) = source.back_up(1, "backups").await;
-        let (mount, share) = (source.path("backups"), source.path("share"));
+        let [mount, share, beneath] = ["backups", "share", "beneath"].map(|name| source.path(name));
+        let swap = |away: &Path, back: &Path| fs::rename(&mount, away).and_then(|()| fs::rename(back, &mount)).unwrap();
+        fs::create_dir(&beneath).unwrap();
         let mut target = TestCluster::prepare_single(1);
         target.start_all().await;
         let (store, node) = (url(&mount), target.url(1));
-        let back_up = ["backup", "run", &store, "--node", &node];
-        let restore = ["restore", "--from", &store, "--backup", &id, "--to", &node];
-        if is_used_before_the_restore {
-            // The command reads its own host's directory, so this tells the node of a backup that its directory lacks.
-            fs::rename(&mount, &share).unwrap();
+        let (back_up, adopt) =
+            (["backup", "run", &store, "--node", &node], ["store", "adopt", &store, "-y", "--node", &node]);
+        if is_used_before {
+            swap(&share, &beneath);
             target.run(&back_up).await;
-            let origin =
-                RestoreOrigin { cluster: 1, store: store.clone(), history: None, ends: Vec::new(), began: now() };
-            let progress = RestoreProgress { backup: id.clone(), origin: Some(origin), ..RestoreProgress::default() };
-            let progress = serde_json::to_string(&progress).unwrap();
-            assert_eq!(target.post(1, "/api/v1/restore/progress", "application/json", progress).await.status, 200);
-        } else {
-            target.run(&restore).await;
-            fs::rename(&mount, &share).unwrap();
-            fs::create_dir(&mount).unwrap();
+            swap(&beneath, &share);
         }
+        target.run(&["restore", "--from", &store, "--backup", &id, "--to", &node]).await;
+        if is_adopted_after {
+            target.run(&adopt).await;
+        }
+        swap(&share, &beneath);
         assert!(target.run_failing(&back_up).await.contains("Mount the right one"));
-        fs::remove_dir_all(&mount).unwrap();
-        fs::rename(&share, &mount).unwrap();
-        target.run(&["store", "adopt", &store, "-y", "--node", &node]).await;
+        swap(&beneath, &share);
+        target.run(&adopt).await;
         target.run(&back_up).await;
     }
 }

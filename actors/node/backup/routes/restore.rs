@@ -61,9 +61,7 @@ async fn save_progress(context: NodeContext, request: Request) -> Result<Respons
     let stored = Versioned { version: catalogue.version_of::<RestoreProgress>(&name), name, value: progress };
     let mut commands = Vec::new();
     if let Some(origin) = stored.value.origin.as_ref().filter(|_| stored.version.0 == 0) {
-        commands = inherit(&context, &cluster, origin)?;
-        let store = BackupStoreUrl::try_from(origin.store.clone()).map_err(RequestError::bad_request)?;
-        locations::expect_backup(&context, &store, &stored.name).await.map_err(unavailable)?;
+        commands = inherit(&context, &cluster, origin, &stored.name).await?;
     }
     for command in commands.into_iter().chain([stored.replace(&stored.value)]) {
         change_catalogue(&context, command).await.map_err(unavailable)?;
@@ -80,10 +78,11 @@ async fn save_progress(context: NodeContext, request: Request) -> Result<Respons
 }
 
 /// Returns the commands that record where else the records of a restore are, and that put Kafka's offsets above the old ones.
-fn inherit(
+async fn inherit(
     context: &NodeContext,
     cluster: &ClusterState,
     origin: &RestoreOrigin,
+    backup: &str,
 ) -> Result<Vec<ClusterCommand>, RequestError> {
     let (catalogue, history) = (cluster.catalogue(), origin.history.clone().unwrap_or_default());
     // An older backup does not name its tier, which is likely this cluster's.
@@ -92,6 +91,9 @@ fn inherit(
     let mut commands: Vec<_> = tiers.into_iter().filter_map(|url| FormerTier::at(url).record(catalogue)).collect();
     for store in history.backup_stores.into_iter().chain([origin.store.clone()]).collect::<BTreeSet<_>>() {
         let store = BackupStoreUrl::try_from(store).map_err(RequestError::bad_request)?;
+        // Backup ids sort by time.
+        let is_expected = |id: &String| id == backup || !store.is(&origin.store) && id.as_str() < backup;
+        locations::expect_backup(context, &store, is_expected).await.map_err(unavailable)?;
         commands.extend(locations::record_origin(context, cluster, store).map_err(unavailable)?);
     }
     let last = history.offset_base.saturating_add(origin.ends.iter().copied().max().unwrap_or(0));

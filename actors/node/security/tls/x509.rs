@@ -18,15 +18,11 @@ pub fn expires(certificate: &[u8]) -> Option<i64> {
 pub fn names(certificate: &[u8]) -> Vec<String> {
     let Ok((_, parsed)) = parse_x509_certificate(certificate) else { return Vec::new() };
     let others = parsed.subject_alternative_name().ok().flatten();
-    let others = others.iter().flat_map(|extension| &extension.value.general_names).filter_map(|name| match name {
-        GeneralName::DNSName(name) | GeneralName::URI(name) | GeneralName::RFC822Name(name) => Some((*name).to_owned()),
-        GeneralName::OtherName(..)
-        | GeneralName::X400Address(_)
-        | GeneralName::DirectoryName(_)
-        | GeneralName::EDIPartyName(_)
-        | GeneralName::IPAddress(_)
-        | GeneralName::RegisteredID(_)
-        | GeneralName::Invalid(..) => None,
+    let others = others.iter().flat_map(|extension| &extension.value.general_names).filter_map(|name| {
+        let (GeneralName::DNSName(name) | GeneralName::URI(name) | GeneralName::RFC822Name(name)) = name else {
+            return None;
+        };
+        Some((*name).to_owned())
     });
     let common = parsed.subject().iter_common_name().filter_map(|name| name.as_str().ok().map(str::to_owned));
     others.chain(common).collect()
