@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::store::{BackupStore, BackupStoreError};
 use crate::context::NodeContext;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
-use crate::stores::ownership::{Ownership, OwnershipError};
+use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BackupLocation {
@@ -89,7 +89,7 @@ impl BackupLocation {
     }
 
     /// Fails unless this cluster owns the store. One that it used before cluster version 11 has no marker, but must have a backup.
-    pub(super) async fn check(&self, context: &NodeContext, store: &BackupStore) -> Result<(), OwnershipError> {
+    pub(crate) async fn check(&self, context: &NodeContext, store: &BackupStore) -> Result<(), OwnershipError> {
         let (ownership, config, cluster) =
             (self.ownership(context), context.config(), context.state.cluster().borrow().clone());
         // All nodes must share the directory of the schedule.
@@ -195,6 +195,9 @@ pub async fn forget(context: &NodeContext, url: &BackupStoreUrl) -> Result<bool,
     }
     let is_known = !locations.is_empty() || !origins.is_empty();
     for writer in BackupLocation::of_members(&cluster, url).iter().filter(|_| is_known && !stays) {
+        if let Some(origin) = origins.first() {
+            writer.ownership(context).reserve_for(&origin.value.owner).await?;
+        }
         writer.ownership(context).release().await?;
     }
     for origin in origins.iter().filter(|_| !stays) {
@@ -217,9 +220,8 @@ pub(crate) fn foreign_writer(context: &NodeContext, url: &BackupStoreUrl) -> Res
         .filter(|_| !is_writer && !is_scheduled(context, url)))
 }
 
-/// Makes whatever is at `url` a backup store of this cluster. One with backups is marked at once for each node that has used it,
-/// because until then neither a copy of the cluster nor an empty mount point is refused. An empty one, or that of the schedule,
-/// is accepted by every node.
+/// Makes whatever is at `url` a backup store of this cluster. It is marked at once for each node that has used it, because until then
+/// neither a copy of the cluster nor an empty mount point is refused. Other nodes accept it only if it is that of the schedule.
 pub async fn adopt(
     context: &NodeContext,
     url: &BackupStoreUrl,
@@ -227,20 +229,23 @@ pub async fn adopt(
     has_backups: bool,
 ) -> Result<(), OwnershipError> {
     let cluster = context.current_cluster().await?;
-    for writer in
-        BackupLocation::of_members(&cluster, url).iter().filter(|_| !has_backups || is_scheduled(context, url))
-    {
+    let accepts =
+        |it: &&BackupLocation| is_scheduled(context, url) || !has_backups && it.other_writer(context).is_none();
+    for writer in BackupLocation::of_members(&cluster, url).iter().filter(accepts) {
         writer.ownership(context).adopt().await?;
     }
     if let Some(store) = store {
-        BackupLocation::new(url, context.env.node).ownership(context).adopt_all(store.markers(), has_backups).await?;
+        BackupLocation::new(url, context.env.node).ownership(context).adopt_all(store.markers()).await?;
     }
     for origin in origins(&cluster, url)? {
         let owner = context.config().cluster.name.as_str().to_owned();
         change_catalogue(context, origin.replace(&OriginStore { owner, ..origin.value.clone() })).await?;
     }
     // A store that was detached, moved, or first used after the state that a rollback returned to is unknown, and would get no deletes.
-    if has_backups { Ok(record(context, url, context.env.node).await?) } else { know(context, url).await }
+    let Some(store) = store.filter(|_| has_backups) else { return know(context, url).await };
+    let is_covered =
+        recorded_urls(&cluster)?.contains(url) && is_current_copy(context, url, store).await.unwrap_or(false);
+    if is_covered { Ok(()) } else { Ok(record(context, url, context.env.node).await?) }
 }
 
 /// Records a store unless the cluster knows it.
@@ -249,20 +254,25 @@ async fn know(context: &NodeContext, url: &BackupStoreUrl) -> Result<(), Ownersh
     Ok(change_catalogue(context, command).await?)
 }
 
-/// Revokes the claims on a directory of an ancestor, unless it has their markers and a backup that `is_expected`. Otherwise the cluster has
-/// probably taken a mount point for a new store.
+/// Revokes the claims on a directory of an ancestor, unless it has their markers and something of that ancestor: the backup that is being
+/// restored, or, if that is elsewhere, an older one or another cluster's markers. Otherwise it is probably a mount point.
 pub(super) async fn expect_backup(
     context: &NodeContext,
     url: &BackupStoreUrl,
-    is_expected: impl Fn(&String) -> bool,
+    backup: &str,
+    is_source: bool,
 ) -> Result<(), OwnershipError> {
+    let own = context.state.cluster().borrow().id().map(|id| id.to_string()).unwrap_or_default();
     let mut writers = BackupLocation::of_members(&*context.current_cluster().await?, url);
     writers.retain(|it| it.node.is_some_and(|node| node == context.env.node || is_scheduled(context, url)));
     for claim in writers.iter().map(|writer| writer.ownership(context)).filter(|claim| !claim.is_unclaimed()) {
         let is_right = async {
             let store = open_store(context, url.clone(), false).await.ok()?;
             claim.check(store.markers()).await.ok()?;
-            store.backups().await.ok()?.iter().any(&is_expected).then_some(())
+            let is_shared =
+                store.markers().list(MARKERS_DIR).await.ok()?.iter().any(|marker| !marker.name.contains(&own));
+            let is_expected = |id: &String| id == backup || !is_source && (is_shared || id.as_str() < backup);
+            store.backups().await.ok()?.iter().any(is_expected).then_some(())
         };
         if timeout(BACKUP_HOLDERS_DEADLINE, is_right).await.ok().flatten().is_none() {
             claim.revoke().await?;

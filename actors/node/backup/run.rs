@@ -438,9 +438,11 @@ impl ShardBackup<'_> {
                 // A segment that was tiered since the last attempt needs its exact file.
                 let earlier =
                     uploaded.get(&entry.object()).filter(|copied| entry.bundle == 0 || !copied.from_other_replica);
+                // Another backup, which may have been interrupted, may have uploaded it recently.
+                let stored = || self.store.segment_object(&entry, self.context.now());
                 let copied = match earlier.copied() {
                     None if self.previous.may_reuse(&entry)
-                        && is_already_stored(self.context, self.store, &entry).await? =>
+                        && stored().await?.is_some_and(|it| it.is_reusable_as(&entry)) =>
                     {
                         None
                     }
@@ -485,16 +487,6 @@ struct SealedShard {
     snapshot: SnapshotManifest,
     tier: Option<ShardTier>,
     end: Offset,
-}
-
-/// Returns true if another backup, which may have been interrupted, uploaded this segment recently.
-async fn is_already_stored(
-    context: &NodeContext,
-    store: &BackupStore,
-    entry: &BackupSegmentEntry,
-) -> Result<bool, BackupStoreError> {
-    let object = store.segment_object(entry, context.now()).await?;
-    Ok(object.is_some_and(|object| object.is_reusable_as(entry)))
 }
 
 fn entry_of(step: &SegmentBackupAction) -> &BackupSegmentEntry {
@@ -707,14 +699,10 @@ fn attempt_error(refusal: TransferRefusal) -> ShardBackupError {
 }
 
 fn from_call_error(error: PeerRpcError) -> ShardBackupError {
-    match error {
-        PeerRpcError::Fault { fault, .. } if fault.code == RpcFaultCode::Application => {
-            attempt_error(TransferRefusal::decode(&fault.detail))
-        }
-        PeerRpcError::Fault { .. }
-        | PeerRpcError::Overloaded(_)
-        | PeerRpcError::Timeout(_)
-        | PeerRpcError::Unreachable(_)
-        | PeerRpcError::TooLarge(_) => ShardBackupError::Retry(error.to_string()),
+    if let PeerRpcError::Fault { fault, .. } = &error
+        && fault.code == RpcFaultCode::Application
+    {
+        return attempt_error(TransferRefusal::decode(&fault.detail));
     }
+    ShardBackupError::Retry(error.to_string())
 }

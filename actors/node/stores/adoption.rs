@@ -14,11 +14,12 @@ use millpond_core::recovery::foreign_deletes;
 
 use super::StoreChangeError::{Refused, Unavailable};
 use super::{Outcome, hidden_deletes};
-use crate::backup::{locations, peer, rollback};
+use crate::backup::locations::{self, BackupLocation};
+use crate::backup::{peer, rollback};
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::fence_all;
 use crate::runtime::env::store::ObjectStore;
-use crate::stores::ownership::Ownership;
+use crate::stores::ownership::{Ownership, OwnershipError};
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, TierDirectory};
 
@@ -83,7 +84,9 @@ impl StorageHandle {
                 }
             }
             self.take_over(cluster, other.deletes, request).await?;
-            for url in other.backup_stores.into_iter().flat_map(BackupStoreUrl::try_from) {
+            // A renamed copy that adopts a copy of the tier must not get the original's backup stores back.
+            let is_own = directory.is_read_only || other.name == self.context.config().cluster.name.as_str();
+            for url in other.backup_stores.into_iter().flat_map(BackupStoreUrl::try_from).filter(|_| is_own) {
                 self.change(locations::record_origin(&self.context, cluster, url)?).await?;
             }
         }
@@ -158,13 +161,16 @@ impl StorageHandle {
         url: &BackupStoreUrl,
         request: &AdoptRequest,
     ) -> Outcome<Option<String>> {
-        let is_known = locations::is_scheduled(&self.context, url)
+        let mut is_known = locations::is_scheduled(&self.context, url)
             || locations::known_urls(cluster)?.iter().any(|known| url.is(known.as_str()));
         let store = locations::open_store(&self.context, url.clone(), false).await.ok();
         let (mut has_backups, mut newest) = (false, None);
         // A directory that is gone has no requests.
         if let (Some(store), Some(id)) = (&store, cluster.id()) {
             has_backups = !store.backups().await?.is_empty();
+            // Such a refusal advises an adoption.
+            let checked = BackupLocation::new(url, self.context.env.node).check(&self.context, store).await;
+            is_known |= matches!(checked, Err(OwnershipError::NotOwned { .. }));
             let saved: Vec<_> = store.saved_deletes(id).await?.into_iter().flatten().collect();
             for ignored in self.take_over(cluster, saved.clone(), request).await? {
                 store.remove_saved_delete(id, &ignored.id).await?;

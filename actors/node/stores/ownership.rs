@@ -88,9 +88,10 @@ impl<'a> Ownership<'a> {
         self.context.state.cluster().version() >= ClusterVersion::RECOVERY
     }
 
-    /// Returns true if the cluster could have claimed the store, and has not.
+    /// Returns true if the cluster could have claimed the store, and has neither marked nor just adopted it, or has released it since.
     pub fn is_unclaimed(&self) -> bool {
-        self.is_supported() && self.known_claim().is_ok_and(|claim| claim.is_none())
+        let is_adopted = |claim: Versioned<StoreClaim>| claim.value.marker.sequence == claim.value.epoch;
+        self.lacks_marker() && !self.known_claim().ok().flatten().is_some_and(is_adopted)
     }
 
     /// Returns true if the store is unclaimed, or if its claim was begun or adopted and is not written yet.
@@ -169,9 +170,9 @@ impl<'a> Ownership<'a> {
         self.name.split('-').nth(1) == other.name.split('-').nth(1)
     }
 
-    /// Adopts every claim that has markers in this backup store, and marks them at once if `must_mark`. The claim on another URL stays
+    /// Adopts every claim that has markers in this backup store, and marks them at once. The claim on another URL stays
     /// as it is, because it also guards the store there; its markers are removed instead.
-    pub async fn adopt_all(&self, store: &dyn ObjectStore, must_mark: bool) -> Result<(), OwnershipError> {
+    pub async fn adopt_all(&self, store: &dyn ObjectStore) -> Result<(), OwnershipError> {
         for claim in self.all_claims(store).await? {
             if !self.has_url_of(&claim) {
                 for marker in store.list(format!("{MARKERS_DIR}/{}", claim.name)).await? {
@@ -181,7 +182,7 @@ impl<'a> Ownership<'a> {
             }
             claim.adopt().await?;
             self.context.current_cluster().await?;
-            if must_mark && let Err(error) = claim.claim(store).await {
+            if let Err(error) = claim.claim(store).await {
                 return claim.revoke().await.and(Err(error));
             }
         }
@@ -278,6 +279,12 @@ impl<'a> Ownership<'a> {
     /// Accepts an empty store at the URL from now on. One that another cluster owns is still refused.
     pub async fn release(&self) -> Result<(), OwnershipError> {
         self.set_anchor(None).await
+    }
+
+    /// Notes that the store is that of the cluster `owner`, unless it has a claim.
+    pub async fn reserve_for(&self, owner: &str) -> Result<(), OwnershipError> {
+        let claim = StoreClaim::first(owner, self.context.env.random.next_u64());
+        if self.current_claim().await?.is_none() { self.replace(None, &claim).await } else { Ok(()) }
     }
 
     /// Refuses whatever is at the URL until it is adopted. No store has the marker 0.

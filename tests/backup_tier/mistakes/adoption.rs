@@ -298,6 +298,12 @@ async fn adopting_a_copy_of_a_store_gives_a_renamed_cluster_no_hold_on_the_origi
     source.back_up(1, "copy").await;
     source.change_store(&["detach", &url(&source.path("backups")), "-y"]).await.unwrap();
     assert!(source.refused_backup().await.contains("it belongs to the cluster"));
+
+    // On its own host, the same path is an empty directory.
+    fs::remove_dir_all(source.path("backups")).unwrap();
+    assert!(source.refused_backup().await.contains("millpond store adopt"));
+    source.change_store(&["adopt", &url(&source.path("backups")), "-y"]).await.unwrap();
+    source.back_up(1, "backups").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -328,4 +334,30 @@ async fn a_mount_point_does_not_pass_for_the_store_that_a_cluster_was_restored_f
         target.run(&adopt).await;
         target.run(&back_up).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_that_moves_to_a_url_that_was_used_before_is_told_from_an_empty_mount_point() {
+    let source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    for (from, to) in [("backups", "other"), ("other", "backups")] {
+        fs::rename(source.path(from), source.path(to)).unwrap();
+        source.change_store(&["move", &url(&source.path(from)), &url(&source.path(to))]).await.unwrap();
+    }
+    fs::rename(source.path("backups"), source.path("share")).unwrap();
+    assert!(source.refused_backup().await.contains("Mount the right one"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn adopting_the_emptied_directory_of_one_node_leaves_that_of_another_protected() {
+    let source = Source::start(3, "1h").await;
+    let (mount, node) = (source.path("backups"), source.world.url(2));
+    source.back_up(1, "backups").await;
+    source.back_up(2, "backups").await;
+    fs::remove_dir_all(&mount).unwrap();
+    fs::create_dir(&mount).unwrap();
+    source.world.run(&["store", "adopt", &url(&mount), "-y", "--node", &node]).await;
+    source.back_up(2, "backups").await;
+    fs::remove_dir_all(&mount).unwrap();
+    assert!(source.refused_backup().await.contains("Mount the right one"));
 }

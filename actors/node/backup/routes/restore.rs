@@ -91,9 +91,7 @@ async fn inherit(
     let mut commands: Vec<_> = tiers.into_iter().filter_map(|url| FormerTier::at(url).record(catalogue)).collect();
     for store in history.backup_stores.into_iter().chain([origin.store.clone()]).collect::<BTreeSet<_>>() {
         let store = BackupStoreUrl::try_from(store).map_err(RequestError::bad_request)?;
-        // Backup ids sort by time.
-        let is_expected = |id: &String| id == backup || !store.is(&origin.store) && id.as_str() < backup;
-        locations::expect_backup(context, &store, is_expected).await.map_err(unavailable)?;
+        locations::expect_backup(context, &store, backup, store.is(&origin.store)).await.map_err(unavailable)?;
         commands.extend(locations::record_origin(context, cluster, store).map_err(unavailable)?);
     }
     let last = history.offset_base.saturating_add(origin.ends.iter().copied().max().unwrap_or(0));

@@ -41,14 +41,8 @@ impl ractor::Message for GatewayMessage {
 
     /// Never fails, because ractor silently drops messages that fail to deserialize.
     fn deserialize(message: SerializedMessage) -> Result<Self, BoxedDowncastErr> {
-        Ok(match message {
-            SerializedMessage::Cast { args, metadata: Some(header), .. } => {
-                Self::Frame(PeerFrame { header: Bytes::from(header), payload: Bytes::from(args) })
-            }
-            SerializedMessage::Cast { metadata: None, .. }
-            | SerializedMessage::Call { .. }
-            | SerializedMessage::CallReply(..) => Self::Unknown,
-        })
+        let SerializedMessage::Cast { args, metadata: Some(header), .. } = message else { return Ok(Self::Unknown) };
+        Ok(Self::Frame(PeerFrame { header: Bytes::from(header), payload: Bytes::from(args) }))
     }
 }
 
