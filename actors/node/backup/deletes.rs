@@ -285,10 +285,8 @@ pub(super) async fn holders_here(
         let backups = horizons(&store, cluster, ancestors).await.map_err(|error| error.to_string())?;
         if backups.is_empty() {
             // It may be an empty mount point.
-            BackupLocation::new(url, context.env.node)
-                .check(context, &store)
-                .await
-                .map_err(|error| error.to_string())?;
+            let location = BackupLocation::new(url, context.env.node);
+            location.check(context, &store).await.map_err(|error| error.to_string())?;
         }
         Ok::<_, String>(backups)
     };

@@ -1,5 +1,6 @@
 //! The stores that this cluster has backed up to. They are in the catalogue, so that delete requests reach every one of them.
 
+use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::Arc;
 
@@ -56,10 +57,7 @@ pub(crate) fn origin_command(url: BackupStoreUrl, owner: &str) -> ClusterCommand
 /// Returns the recorded stores and those of the cluster's ancestors.
 pub(crate) fn known_urls(cluster: &ClusterState) -> Result<Vec<BackupStoreUrl>, UndecodableObject> {
     let origins = cluster.catalogue().all::<OriginStore>()?.into_iter().map(|origin| origin.value.url);
-    let mut urls: Vec<_> = recorded_urls(cluster)?.into_iter().chain(origins).collect();
-    urls.sort_by(|a, b| a.as_str().cmp(b.as_str()));
-    urls.dedup();
-    Ok(urls)
+    Ok(recorded_urls(cluster)?.into_iter().chain(origins).collect::<BTreeSet<_>>().into_iter().collect())
 }
 
 impl BackupLocation {
@@ -114,6 +112,12 @@ impl BackupLocation {
 /// Returns true for the store of the schedule, which all nodes share.
 pub(crate) fn is_scheduled(context: &NodeContext, url: &BackupStoreUrl) -> bool {
     context.config().cluster.backup.as_ref().is_some_and(|schedule| url.is(schedule.url.as_str()))
+}
+
+/// Returns true if the cluster claims its stores, and does not know this one.
+pub(super) fn is_unknown(context: &NodeContext, url: &BackupStoreUrl) -> bool {
+    let known = known_urls(&context.state.cluster().borrow());
+    Ownership::of_tier(context).is_supported() && known.is_ok_and(|all| !all.iter().any(|it| url.is(it.as_str())))
 }
 
 /// Returns the command that records that a node backs up to `url`.
@@ -214,10 +218,8 @@ pub(crate) fn foreign_writer(context: &NodeContext, url: &BackupStoreUrl) -> Res
     let mut locations = all(context)?;
     locations.retain(|location| url.is(location.url.as_str()));
     let is_writer = locations.iter().any(|location| location.node == Some(context.env.node));
-    Ok(locations
-        .iter()
-        .find_map(|location| location.other_writer(context))
-        .filter(|_| !is_writer && !is_scheduled(context, url)))
+    let other = locations.iter().find_map(|location| location.other_writer(context));
+    Ok(other.filter(|_| !is_writer && !is_scheduled(context, url)))
 }
 
 /// Makes whatever is at `url` a backup store of this cluster. It is marked at once for each node that has used it, because until then
@@ -300,15 +302,19 @@ pub(crate) async fn is_current_copy(
     Ok(true)
 }
 
-/// Records `to` in place of `from`.
+/// Records `to` in place of `from`, and marks it unless another node writes to it.
 pub(crate) async fn replace(
     context: &NodeContext,
     from: &BackupStoreUrl,
-    to: &BackupStoreUrl,
+    (copy, to): (&BackupStore, &BackupStoreUrl),
 ) -> Result<(), OwnershipError> {
     let locations = recorded(&*context.current_cluster().await?)?;
     for location in locations.iter().filter(|location| location.value.url == *from) {
-        record(context, to, location.value.node.unwrap_or(context.env.node)).await?;
+        let writer = location.value.node.unwrap_or(context.env.node);
+        if location.value.other_writer(context).is_none() {
+            BackupLocation::new(to, writer).ownership(context).claim(copy.markers()).await?;
+        }
+        record(context, to, writer).await?;
     }
     know(context, to).await?;
     forget(context, from).await.map(drop)

@@ -303,12 +303,10 @@ impl BackupActorState {
         let (url, context) = (url.clone(), self.backups.context.clone());
         self.myself.cast_when(async move {
             let look = async {
-                Ok(locations::open_store(&context, url, true)
-                    .await?
-                    .newest(cluster)
-                    .await?
-                    .filter(|manifest| !manifest.is_from_future(context.now()))
-                    .map(|manifest| manifest.began))
+                // A store that came from another URL is checked, marked and recorded only by a backup, so one is due.
+                let is_new = locations::is_unknown(&context, &url);
+                let newest = locations::open_store(&context, url, true).await?.newest(cluster).await?;
+                Ok(newest.filter(|it| !is_new && !it.is_from_future(context.now())).map(|manifest| manifest.began))
             };
             BackupMessage::NewestLoaded(look.await)
         });

@@ -94,7 +94,7 @@ impl<'a> Ownership<'a> {
         self.lacks_marker() && !self.known_claim().ok().flatten().is_some_and(is_adopted)
     }
 
-    /// Returns true if the store is unclaimed, or if its claim was begun or adopted and is not written yet.
+    /// Returns true if the store is unclaimed, or if its claim was adopted and is not written yet.
     pub fn lacks_marker(&self) -> bool {
         self.is_supported() && self.known_claim().is_ok_and(|claim| claim.is_none_or(|claim| !claim.value.is_marked()))
     }
@@ -144,19 +144,20 @@ impl<'a> Ownership<'a> {
     }
 
     /// Returns this claim, and the cluster's others that have markers in this backup store. Those of another URL came with a move or
-    /// a copy, and that store may have gone on since. So they count only if they show another owner.
+    /// a copy, and that store may have gone on since. So they count only if they show another owner, or that a store which
+    /// was never used at this URL is an older copy. That one lacks the delete requests that have finished since.
     async fn all_claims(&self, store: &dyn ObjectStore) -> Result<Vec<Self>, OwnershipError> {
         let (objects, cluster) = (store.list(MARKERS_DIR.to_owned()).await?, self.name.split('-').next());
         let dirs = objects.iter().filter_map(|object| Some(object.split_once('/')?.0));
         let own = dirs.filter(|dir| dir.split('-').next() == cluster && !dir.ends_with(TIER));
-        let names: BTreeSet<String> = own.chain([self.name.as_str()]).map(str::to_owned).collect();
+        let is_new = !own.clone().any(|name| self.has_url_of(name));
         let mut claims = Vec::new();
-        for claim in names.into_iter().map(|name| Self { context: self.context, url: self.url.clone(), name }) {
-            if !self.has_url_of(&claim) {
+        for name in own.chain([self.name.as_str()]).collect::<BTreeSet<_>>() {
+            let claim = Self { context: self.context, url: self.url.clone(), name: name.to_owned() };
+            if !self.has_url_of(name) {
                 match claim.inspect(store).await {
-                    Ok(_) | Err(OwnershipError::NotOwned { why: NotOwned::Unmarked | NotOwned::Outdated, .. }) => {
-                        continue;
-                    }
+                    Ok(_) | Err(OwnershipError::NotOwned { why: NotOwned::Unmarked, .. }) => continue,
+                    Err(OwnershipError::NotOwned { why: NotOwned::Outdated, .. }) if !is_new => continue,
                     Err(OwnershipError::NotOwned { .. }) => {}
                     Err(error) => return Err(error),
                 }
@@ -166,15 +167,15 @@ impl<'a> Ownership<'a> {
         Ok(claims)
     }
 
-    fn has_url_of(&self, other: &Self) -> bool {
-        self.name.split('-').nth(1) == other.name.split('-').nth(1)
+    fn has_url_of(&self, name: &str) -> bool {
+        self.name.split('-').nth(1) == name.split('-').nth(1)
     }
 
     /// Adopts every claim that has markers in this backup store, and marks them at once. The claim on another URL stays
     /// as it is, because it also guards the store there; its markers are removed instead.
     pub async fn adopt_all(&self, store: &dyn ObjectStore) -> Result<(), OwnershipError> {
         for claim in self.all_claims(store).await? {
-            if !self.has_url_of(&claim) {
+            if !self.has_url_of(&claim.name) {
                 for marker in store.list(format!("{MARKERS_DIR}/{}", claim.name)).await? {
                     store.delete(format!("{MARKERS_DIR}/{}/{marker}", claim.name)).await?;
                 }
@@ -221,12 +222,8 @@ impl<'a> Ownership<'a> {
         let nonce = || self.context.env.random.next_u64();
         let write = |marker| store.put(self.object(marker), Bytes::from_static(MARKER_TEXT));
         let (claim, markers) = self.inspect(store).await?;
-        let claim = match claim {
-            Some(claim) => claim,
-            None => {
-                self.advance(None, &StoreClaim::first(self.context.config().cluster.name.as_str(), nonce())).await?
-            }
-        };
+        let first = || StoreClaim::first(self.context.config().cluster.name.as_str(), nonce());
+        let claim = if let Some(claim) = claim { claim } else { self.advance(None, &first()).await? };
         if !markers.contains(&claim.value.marker) {
             write(claim.value.marker).await?;
         }

@@ -238,7 +238,7 @@ impl StorageHandle {
             return Err(Refused("first remove `[backup]` from every cluster file, and restart".to_owned()));
         }
         let copy = locations::open_store(&self.context, to.clone(), false).await?;
-        if !locations::is_current_copy(&self.context, from, &copy).await? {
+        if copy.is_unused().await? || !locations::is_current_copy(&self.context, from, &copy).await? {
             return Err(Refused(format!("{to} lacks the latest changes to {from}; copy everything again")));
         }
         if let Ok(original) = locations::open_store(&self.context, from.clone(), false).await {
@@ -247,6 +247,6 @@ impl StorageHandle {
                 check_copied(original.markers(), (copy.markers(), to), dir, None).await?;
             }
         }
-        Ok(locations::replace(&self.context, from, to).await?)
+        Ok(locations::replace(&self.context, from, (&copy, to)).await?)
     }
 }

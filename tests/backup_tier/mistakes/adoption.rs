@@ -361,3 +361,32 @@ async fn adopting_the_emptied_directory_of_one_node_leaves_that_of_another_prote
     fs::remove_dir_all(&mount).unwrap();
     assert!(source.refused_backup().await.contains("Mount the right one"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_schedule_at_a_new_url_marks_a_moved_store_at_once_and_refuses_an_older_copy() {
+    let mut source = Source::start(1, "1h").await;
+    source.back_up(1, "original").await;
+    copy_dir(&source.path("original"), &source.path("older"));
+    source.back_up(1, "original").await;
+    fs::rename(source.path("original"), source.path("backups")).unwrap();
+    let [older, moved] = ["older", "backups"].map(|name| url(&source.path(name)));
+    source.restart(|_, settings| format!("{settings}[backup]\nurl = {older:?}\n")).await;
+    wait_until("the older copy is refused", WAIT_TIMEOUT, async || {
+        let report = format!("{:?}", source.world.command(&["doctor", "--node", &source.world.url(1)]).await);
+        if report.contains("an older copy") { Ok(()) } else { Err(report) }
+    })
+    .await;
+
+    source.restart(|_, settings| settings.replace(&older, &moved)).await;
+    wait_until("the schedule has made a backup", WAIT_TIMEOUT, async || {
+        let list = source.world.run(&["backup", "list", &moved, "--json"]).await;
+        if list.matches("\"id\"").count() == 3 { Ok(()) } else { Err(list) }
+    })
+    .await;
+    fs::rename(source.path("backups"), source.path("share")).unwrap();
+    wait_until("the mount point is refused", WAIT_TIMEOUT, async || {
+        let error = source.refused_backup().await;
+        if error.contains("Mount the right one") { Ok(()) } else { Err(error) }
+    })
+    .await;
+}
