@@ -77,7 +77,8 @@ impl StoreClaim {
         let is_own =
             |found: &Marker| after.is_some_and(|own| *found == own.marker || found.sequence < own.marker.sequence);
         let is_anchor = |found: &Marker| [before, after].iter().flatten().any(|own| own.anchor == Some(found.sequence));
-        let is_newer = |own: &Self| own.is_marked() && markers.iter().all(|found| found.sequence < own.confirmed);
+        let is_newer =
+            |own: &Self| markers.iter().map(|found| found.sequence).max().is_some_and(|it| it < own.confirmed);
         match after {
             _ if millpond_base::mutant!(OwnershipUnchecked) => Ok(()),
             Some(claim) if claim.owner != name => Err(NotOwned::OtherName(claim.owner.clone())),

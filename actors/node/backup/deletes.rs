@@ -115,18 +115,27 @@ pub(super) async fn save_here(context: &NodeContext, location: &BackupLocation) 
         if may_mark && (ownership.lacks_marker() || has_open_requests(context, &store).await?) {
             ownership.claim(store.markers()).await.map_err(|error| error.to_string())?;
         }
-        save_in(context, &store).await
+        save_in(context, &store).await?;
+        // An ancestor's store that has requests of this cluster is marked, so that an older copy of it does not pass for it.
+        if !location.is_recorded(context) && !saved_requests(context, &store).await?.is_empty() {
+            locations::mark(context, &location.url, context.env.node, &store)
+                .await
+                .map_err(|error| error.to_string())?;
+        }
+        Ok(())
     };
     timeout(limits::BACKUP_DELETES_DEADLINE, save).await.unwrap_or_else(|_| Err("it did not respond".to_owned()))
 }
 
 /// Also true for a request that was cancelled and is still in the store: a rollback to before the cancellation must show.
 async fn has_open_requests(context: &NodeContext, store: &BackupStore) -> Result<bool, String> {
-    if context.state.deletes().active()?.open > 0 {
-        return Ok(true);
-    }
-    let Some(id) = context.state.cluster().borrow().id() else { return Ok(false) };
-    Ok(store.saved_deletes(id).await.map_err(|error| error.to_string())?.iter().flatten().any(|saved| !saved.is_final))
+    Ok(context.state.deletes().active()?.open > 0
+        || saved_requests(context, store).await?.iter().any(|it| !it.is_final))
+}
+
+async fn saved_requests(context: &NodeContext, store: &BackupStore) -> Result<Vec<SavedDelete>, String> {
+    let Some(id) = context.state.cluster().borrow().id() else { return Ok(Vec::new()) };
+    Ok(store.saved_deletes(id).await.map_err(|error| error.to_string())?.into_iter().flatten().collect())
 }
 
 /// Saves the requests whose records a store's backups may hold, and removes the others.

@@ -114,12 +114,6 @@ pub(crate) fn is_scheduled(context: &NodeContext, url: &BackupStoreUrl) -> bool 
     context.config().cluster.backup.as_ref().is_some_and(|schedule| url.is(schedule.url.as_str()))
 }
 
-/// Returns true if the cluster claims its stores, and does not know this one.
-pub(super) fn is_unknown(context: &NodeContext, url: &BackupStoreUrl) -> bool {
-    let known = known_urls(&context.state.cluster().borrow());
-    Ownership::of_tier(context).is_supported() && known.is_ok_and(|all| !all.iter().any(|it| url.is(it.as_str())))
-}
-
 /// Returns the command that records that a node backs up to `url`.
 pub(crate) fn record_command(url: &BackupStoreUrl, writer: NodeId) -> ClusterCommand {
     let location = BackupLocation::new(url, writer);
@@ -141,11 +135,10 @@ fn origins(cluster: &ClusterState, url: &BackupStoreUrl) -> Result<Vec<Versioned
 
 /// Returns the known stores and that of the schedule, which may have backups from before cluster version 7.
 pub(super) fn all(context: &NodeContext) -> Result<Vec<BackupLocation>, CatalogueError> {
-    let recorded = recorded(&context.state.cluster().borrow())?;
-    let mut all: Vec<BackupLocation> = recorded.into_iter().map(|location| location.value).collect();
-    let mut others = known_urls(&context.state.cluster().borrow())?;
-    others.extend(context.config().cluster.backup.as_ref().map(|schedule| schedule.url.clone()));
-    for url in others {
+    let cluster = context.state.cluster().borrow().clone();
+    let mut all: Vec<BackupLocation> = recorded(&cluster)?.into_iter().map(|location| location.value).collect();
+    let scheduled = context.config().cluster.backup.as_ref().map(|schedule| schedule.url.clone());
+    for url in known_urls(&cluster)?.into_iter().chain(scheduled) {
         if all.iter().all(|location| location.url != url) {
             all.push(BackupLocation { url, node: None });
         }
@@ -174,15 +167,23 @@ pub(crate) async fn open_store(
     tokio::task::spawn_blocking(move || open(&url, key_file)).await.unwrap_or(Err(failed))
 }
 
-/// Records that a node backs up to `url`.
-pub(super) async fn record(context: &NodeContext, url: &BackupStoreUrl, writer: NodeId) -> Result<(), CatalogueError> {
+/// Records that `writer` uses a store, and marks the store unless only that other node can.
+pub(super) async fn mark(
+    context: &NodeContext,
+    url: &BackupStoreUrl,
+    writer: NodeId,
+    store: &BackupStore,
+) -> Result<(), OwnershipError> {
     let location = BackupLocation::new(url, writer);
+    if location.other_writer(context).is_none() {
+        location.ownership(context).claim(store.markers()).await?;
+    }
     let decide = |cluster: Arc<ClusterState>| {
         let is_new = recorded(&cluster).map(|all| all.iter().all(|other| other.value != location));
         ready(is_new.map(|is_new| is_new.then(|| record_command(url, writer))))
     };
     let cluster = context.state.cluster().borrow().clone();
-    update_catalogue(context, cluster, decide).await.map(drop)
+    Ok(update_catalogue(context, cluster, decide).await.map(drop)?)
 }
 
 /// Stops saving delete requests in a store, until the next backup to it. Returns false if it is not recorded.
@@ -247,7 +248,7 @@ pub async fn adopt(
     let Some(store) = store.filter(|_| has_backups) else { return know(context, url).await };
     let is_covered =
         recorded_urls(&cluster)?.contains(url) && is_current_copy(context, url, store).await.unwrap_or(false);
-    if is_covered { Ok(()) } else { Ok(record(context, url, context.env.node).await?) }
+    if is_covered { Ok(()) } else { mark(context, url, context.env.node, store).await }
 }
 
 /// Records a store unless the cluster knows it.
@@ -291,18 +292,14 @@ pub(crate) async fn is_current_copy(
 ) -> Result<bool, OwnershipError> {
     let locations = recorded(&context.state.cluster().borrow())?;
     for location in locations.iter().filter(|location| location.value.url == *url) {
-        match location.value.ownership(context).is_current_in(copy.markers()).await {
-            Ok(true) => {}
-            Ok(false) | Err(OwnershipError::NotOwned { why: NotOwned::Unmarked | NotOwned::Outdated, .. }) => {
-                return Ok(false);
-            }
-            Err(error) => return Err(error),
+        if !location.value.ownership(context).is_current_in(copy.markers()).await? {
+            return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// Records `to` in place of `from`, and marks it unless another node writes to it.
+/// Records `to` in place of `from`.
 pub(crate) async fn replace(
     context: &NodeContext,
     from: &BackupStoreUrl,
@@ -310,11 +307,7 @@ pub(crate) async fn replace(
 ) -> Result<(), OwnershipError> {
     let locations = recorded(&*context.current_cluster().await?)?;
     for location in locations.iter().filter(|location| location.value.url == *from) {
-        let writer = location.value.node.unwrap_or(context.env.node);
-        if location.value.other_writer(context).is_none() {
-            BackupLocation::new(to, writer).ownership(context).claim(copy.markers()).await?;
-        }
-        record(context, to, writer).await?;
+        mark(context, to, location.value.node.unwrap_or(context.env.node), copy).await?;
     }
     know(context, to).await?;
     forget(context, from).await.map(drop)

@@ -39,7 +39,7 @@ use millpond_core::backup::{
 use millpond_core::config::{BackupStoreUrl, RetentionRuleConfig, RetentionSettings};
 use millpond_core::consensus::RaftRole;
 use millpond_core::deletion::newest_timestamp;
-use millpond_core::id::{ClusterId, ShardId};
+use millpond_core::id::{ClusterId, ClusterVersion, ShardId};
 use millpond_core::limits;
 use ractor::RpcReplyPort;
 use ractor::concurrency::oneshot;
@@ -304,7 +304,9 @@ impl BackupActorState {
         self.myself.cast_when(async move {
             let look = async {
                 // A store that came from another URL is checked, marked and recorded only by a backup, so one is due.
-                let is_new = locations::is_unknown(&context, &url);
+                let state = context.state.cluster().borrow().clone();
+                let is_known = locations::known_urls(&state).is_ok_and(|known| known.contains(&url));
+                let is_new = !is_known && state.version() >= ClusterVersion::RECOVERY;
                 let newest = locations::open_store(&context, url, true).await?.newest(cluster).await?;
                 Ok(newest.filter(|it| !is_new && !it.is_from_future(context.now())).map(|manifest| manifest.began))
             };

@@ -182,9 +182,7 @@ pub(super) async fn run(
             // The announcement comes first, so that a mistyped URL is not recorded and cannot delay delete requests.
             store.announce(&manifest).await?;
             is_announced = true;
-            location.ownership(context).claim(store.markers()).await?;
-            let recorded = locations::record(context, &job.url, context.env.node).await;
-            recorded.map_err(|error| BackupRunError::Deletes(error.to_string()))?;
+            locations::mark(context, &job.url, context.env.node, store).await?;
         }
         manifest.shards = back_up_shards(context, store, &manifest, job.is_full, progress).await?;
         manifest.ended = context.now();

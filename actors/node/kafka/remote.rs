@@ -90,10 +90,7 @@ impl PeerRequest for DeleteGroup {
 
 impl KafkaHandle {
     /// Returns the groups that have members, or why the coordinator has not told.
-    pub(super) async fn fetch_members(
-        &self,
-        filter: &GroupFilter,
-    ) -> Result<BTreeMap<GroupId, GroupDescription>, String> {
+    pub(super) async fn members(&self, filter: &GroupFilter) -> Result<BTreeMap<GroupId, GroupDescription>, String> {
         Ok(self.ask(DescribeGroups::Describe(filter.clone())).await?.into_iter().collect())
     }
 

@@ -132,7 +132,7 @@ impl KafkaHandle {
                 offsets.insert(stored.value.group.clone(), stored.value);
             }
         }
-        let active = self.fetch_members(filter).await;
+        let active = self.members(filter).await;
         let mut ids: BTreeSet<&GroupId> = offsets.keys().collect();
         ids.extend(active.iter().flat_map(BTreeMap::keys));
         let members_unknown = active.as_ref().err().cloned();

@@ -106,8 +106,10 @@ impl<'a> Ownership<'a> {
 
     /// Returns true if `copy` was made after the last change to this store began.
     pub async fn is_current_in(&self, copy: &dyn ObjectStore) -> Result<bool, OwnershipError> {
-        let (claim, markers) = self.inspect(copy).await?;
-        Ok(claim.is_none_or(|claim| markers.contains(&claim.value.marker)))
+        match self.inspect(copy).await {
+            Err(OwnershipError::NotOwned { why: NotOwned::Unmarked | NotOwned::Outdated, .. }) => Ok(false),
+            found => found.map(|(claim, markers)| claim.is_none_or(|claim| markers.contains(&claim.value.marker))),
+        }
     }
 
     fn known_claim(&self) -> Result<Option<Versioned<StoreClaim>>, UndecodableObject> {

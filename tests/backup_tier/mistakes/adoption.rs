@@ -390,3 +390,30 @@ async fn a_schedule_at_a_new_url_marks_a_moved_store_at_once_and_refuses_an_olde
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_older_copy_of_a_store_is_refused_also_after_the_original_is_forgotten() {
+    let source = Source::start(1, "1h").await;
+    source.back_up(1, "original").await;
+    copy_dir(&source.path("original"), &source.path("backups"));
+    source.back_up(1, "original").await;
+    source.world.run(&["backup", "forget", &url(&source.path("original")), "--node", &source.world.url(1)]).await;
+    assert!(source.refused_backup().await.contains("it is an older copy of the store"));
+    source.change_store(&["adopt", &url(&source.path("backups")), "-y"]).await.unwrap();
+    source.back_up(1, "backups").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_cluster_notices_that_the_store_of_its_backup_has_lost_its_deletes() {
+    let mut source = Source::start(1, "0s").await;
+    let ((id, _), store) = (source.back_up(1, "backups").await, url(&source.path("backups")));
+    source.world = TestCluster::prepare_shards(1, 1, "", "[deletes]\ngrace = \"0s\"\n");
+    source.world.start_all().await;
+    source.world.run(&["restore", "--from", &store, "--backup", &id, "--to", &source.world.url(1)]).await;
+    copy_dir(&source.path("backups"), &source.path("snapshot"));
+    source.delete_marked().await;
+    source.wait_for_request("the request is done", is_done).await;
+    fs::rename(source.path("backups"), source.path("current")).unwrap();
+    copy_dir(&source.path("snapshot"), &source.path("backups"));
+    assert!(source.refused_backup().await.contains("Mount the right one"));
+}
