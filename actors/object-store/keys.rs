@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::backend::{Backend, blocking};
 use crate::error::{StoreError, StoreErrorKind};
 use crate::key::{KeyId, SecretKey};
-use crate::key_file::KeyFile;
+use crate::key_file::{KeyFile, MasterKeyName};
 use crate::limits;
 use crate::ring::{Ring, Rotation};
 
@@ -72,6 +72,17 @@ impl Keys {
             self.unwrap(backend, &backend.unless_down(Ring::list(backend)).await?, id).await
         });
         self.known_or_load(known, load).await
+    }
+
+    pub(crate) async fn check(&self, backend: &Backend) -> Result<Vec<MasterKeyName>, StoreError> {
+        let ring = Ring::list(backend).await?;
+        if ring.current().is_some() {
+            let file = self.read_file(backend).await?;
+            if let Some(id) = ring.locked_key(&file) {
+                ring.unwrap(backend, &file, id).await?;
+            }
+        }
+        Ok(ring.master_keys().into_keys().collect())
     }
 
     pub(crate) async fn rotate(&self, backend: &Backend) -> Result<Rotation, StoreError> {

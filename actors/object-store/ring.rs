@@ -124,6 +124,12 @@ impl Ring {
         counts
     }
 
+    /// Returns a data key that no master key in `file` wraps, if there is one.
+    pub(crate) fn locked_key(&self, file: &KeyFile) -> Option<KeyId> {
+        let opens = |id: &KeyId| self.0.iter().any(|it| it.data_key == *id && file.find(it.master.id).is_some());
+        self.data_keys().into_keys().find(|id| !opens(id))
+    }
+
     /// Unwraps a data key. Fails with `Missing` if this listing lacks it or is out of date.
     pub(crate) async fn unwrap(&self, backend: &Backend, file: &KeyFile, id: KeyId) -> Result<SecretKey, StoreError> {
         let copies = || self.0.iter().rev().filter(|wrapped| wrapped.data_key == id);

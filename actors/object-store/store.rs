@@ -132,6 +132,11 @@ impl Store {
         Ok(Ring::list(self.backend()).await?.master_keys())
     }
 
+    /// Returns the master keys that the store uses, and fails if the key file lacks one. Remembered keys would hide that until a restart.
+    pub async fn check_keys(&self) -> Result<Vec<MasterKeyName>, StoreError> {
+        self.keys().check(self.backend()).await
+    }
+
     /// Wraps all data keys with the newest master key, and adds a data key for new objects. No data is rewritten. It is safe to repeat
     /// this after a failure, and to run it while nodes use the store.
     pub async fn rotate(&self) -> Result<Rotation, StoreError> {

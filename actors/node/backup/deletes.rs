@@ -93,7 +93,7 @@ async fn save_at(context: &NodeContext, location: &BackupLocation) -> Result<(),
                 // This succeeds for a shared directory. It proves nothing about another one, so the error stands.
                 drop(save_here(context, location).await);
             }
-            saved.map_err(|why| format!("on node {node}, {why}"))
+            saved.map_err(|why| format!("on node {node} (start that node if it is down, or remove it), {why}"))
         }
     };
     saved.map_err(|why| {

@@ -158,8 +158,10 @@ impl<'a> Ownership<'a> {
             let claim = Self { context: self.context, url: self.url.clone(), name: name.to_owned() };
             if !self.has_url_of(name) {
                 match claim.inspect(store).await {
-                    Ok(_) | Err(OwnershipError::NotOwned { why: NotOwned::Unmarked, .. }) => continue,
-                    Err(OwnershipError::NotOwned { why: NotOwned::Outdated, .. }) if !is_new => continue,
+                    Ok(_) => continue,
+                    Err(OwnershipError::NotOwned { why: NotOwned::Unmarked | NotOwned::Outdated, .. }) if !is_new => {
+                        continue;
+                    }
                     Err(OwnershipError::NotOwned { .. }) => {}
                     Err(error) => return Err(error),
                 }

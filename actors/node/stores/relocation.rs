@@ -59,12 +59,21 @@ async fn check_copied(
 }
 
 impl StorageHandle {
-    /// Fails if an object that is written to the copy appears in the original, which the operator is about to remove.
-    async fn check_distinct(
+    /// Fails if the copy missed a rotation of the keys, or if an object that is written to it appears in the original, which the operator
+    /// is about to remove.
+    async fn check_copy(
         &self,
         original: &dyn ObjectStore,
         (copy, url): (&dyn ObjectStore, &BackupStoreUrl),
     ) -> Outcome {
+        if let Ok(Ok(keys)) = timeout(limits::TIER_REQUEST_DEADLINE, original.check_keys()).await
+            && !keys.is_empty()
+            && copy.check_keys().await? != keys
+        {
+            return Err(Refused(format!(
+                "the directory `keyring` of {url} differs from the original's; copy everything again"
+            )));
+        }
         let probe = format!("{MARKERS_DIR}/probe-{:016x}", self.context.env.random.next_u64());
         // A cluster that has only attached its tier may be unable to write.
         if copy.put(probe.clone(), "\n".into()).await.is_err() {
@@ -196,7 +205,7 @@ impl StorageHandle {
         let (copy, advice) = (context.env.stores.open(to.to_string(), false).await?, "copy everything again");
         self.check_complete(&*copy, to.as_str(), advice).await?;
         if let Ok(original) = context.tier.store().await {
-            self.check_distinct(&*original, (&*copy, to)).await?;
+            self.check_copy(&*original, (&*copy, to)).await?;
             for shard in (0..context.state.shards().count()).map(ShardId) {
                 let listed = peer::shard_tier(context, shard).await.map_err(Unavailable)?.bundles;
                 let dirs: BTreeSet<String> = listed.iter().map(TierEntry::dir).collect();
@@ -242,7 +251,7 @@ impl StorageHandle {
             return Err(Refused(format!("{to} lacks the latest changes to {from}; copy everything again")));
         }
         if let Ok(original) = locations::open_store(&self.context, from.clone(), false).await {
-            self.check_distinct(original.markers(), (copy.markers(), to)).await?;
+            self.check_copy(original.markers(), (copy.markers(), to)).await?;
             for dir in RESTORED_DIRS {
                 check_copied(original.markers(), (copy.markers(), to), dir, None).await?;
             }

@@ -98,11 +98,13 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 
 async fn status(key_file: Option<&Path>, urls: &[BackupStoreUrl]) -> Result<ExitCode> {
     let held: Option<Vec<MasterKeyName>> = key_file.map(KeyFile::read).transpose()?.map(|file| file.names().collect());
-    let (mut needed, mut is_complete) = (Vec::new(), true);
+    let (mut needed, mut is_complete, mut is_known) = (Vec::new(), true, true);
     for url in urls {
         let keys = Store::open(url.as_str(), StoreOptions::default())?.master_keys().await?;
         if keys.is_empty() {
             say!("{url}: not encrypted")?;
+            // It may be an empty mount point, and the real store may need any key.
+            is_known = false;
         }
         for (key, count) in keys.into_iter().rev() {
             let is_lacking = held.as_ref().is_some_and(|held| held.iter().all(|held| held.id != key.id));
@@ -113,7 +115,7 @@ async fn status(key_file: Option<&Path>, urls: &[BackupStoreUrl]) -> Result<Exit
         }
     }
     // The first key is the one for the next rotation and for new stores.
-    for key in held.iter().flatten().skip(1).filter(|key| !needed.contains(&key.id)) {
+    for key in held.iter().flatten().skip(1).filter(|key| is_known && !needed.contains(&key.id)) {
         say!("master key {key} is not needed by these stores")?;
     }
     Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
+use millpond_store::MasterKeyName;
 use millpond_store::Store;
 pub use millpond_store::{StoreError, StoreErrorKind};
 
@@ -35,6 +36,11 @@ pub trait ObjectStore: Send + Sync + fmt::Debug {
 
     /// Returns true if there is an object below a directory, without listing all of them.
     fn has_any(&self, dir: String) -> StoreFuture<bool>;
+
+    /// See [`Store::check_keys`].
+    fn check_keys(&self) -> StoreFuture<Vec<MasterKeyName>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
 }
 
 /// A store that is not encrypted stays so, because a marker must not lock old backups away from readers without a key.
@@ -70,6 +76,11 @@ impl ObjectStore for Store {
     fn has_any(&self, dir: String) -> StoreFuture<bool> {
         let store = self.clone();
         Box::pin(async move { Ok(store.list_stream(&dir).try_next().await?.is_some()) })
+    }
+
+    fn check_keys(&self) -> StoreFuture<Vec<MasterKeyName>> {
+        let store = self.clone();
+        Box::pin(async move { Store::check_keys(&store).await })
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use millpond_store::{Profile, Store, StoreOptions};
+use millpond_store::{MasterKeyName, Profile, Store, StoreOptions};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::AbortHandle;
 
@@ -109,5 +109,9 @@ impl ObjectStore for SystemStore {
 
     fn has_any(&self, dir: String) -> StoreFuture<bool> {
         self.threads.run(ObjectStore::has_any(&self.store, dir))
+    }
+
+    fn check_keys(&self) -> StoreFuture<Vec<MasterKeyName>> {
+        self.threads.run(ObjectStore::check_keys(&self.store))
     }
 }

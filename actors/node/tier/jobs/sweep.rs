@@ -56,6 +56,7 @@ impl StorageHandle {
             }
             let claims = tier.recorded_url().is_some() && (usage == TierUse::Change || ownership.lacks_marker());
             let store = tier.store().await?;
+            store.check_keys().await?;
             if claims { ownership.claim(&*store).await } else { ownership.check(&*store).await }
         };
         let deadline = limits::TIER_REQUEST_DEADLINE;
