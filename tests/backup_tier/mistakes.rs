@@ -1,6 +1,7 @@
 //! Operators' mistakes with stores: copies of a cluster, rollbacks, missing mounts, and the wrong backup.
 
 mod adoption;
+mod keys;
 
 use std::time::Duration;
 

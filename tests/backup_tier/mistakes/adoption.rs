@@ -397,6 +397,9 @@ async fn an_older_copy_of_a_store_is_refused_also_after_the_original_is_forgotte
     source.back_up(1, "original").await;
     copy_dir(&source.path("original"), &source.path("backups"));
     source.back_up(1, "original").await;
+    assert!(source.refused_backup().await.contains("it is an older copy of the store"));
+    source.change_store(&["adopt", &url(&source.path("original")), "-y"]).await.unwrap();
+    assert!(source.refused_backup().await.contains("millpond store adopt"));
     source.world.run(&["backup", "forget", &url(&source.path("original")), "--node", &source.world.url(1)]).await;
     assert!(source.refused_backup().await.contains("it is an older copy of the store"));
     source.change_store(&["adopt", &url(&source.path("backups")), "-y"]).await.unwrap();
