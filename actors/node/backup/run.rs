@@ -179,6 +179,7 @@ pub(super) async fn run(
             let (version, requests) = deletes::requests_of(&cluster).map_err(BackupRunError::Deletes)?;
             manifest.deletes = Some(DeletesAtBackup::of(version, &requests));
             location.check(context, store).await?;
+            location.ownership(context).check_encryption(store.markers()).await?;
             // The announcement comes first, so that a mistyped URL is not recorded and cannot delay delete requests.
             store.announce(&manifest).await?;
             is_announced = true;

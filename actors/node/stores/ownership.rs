@@ -41,6 +41,10 @@ pub fn check_adopted(context: &NodeContext) -> Result<(), OwnershipError> {
 pub enum OwnershipError {
     #[error("nothing is changed in {url}: {why}, run `millpond store adopt {url}`")]
     NotOwned { url: String, why: NotOwned },
+    #[error(
+        "nothing is changed in {url}: another cluster has used it without encryption, and this node's key would lock that one out. Use another URL. If that cluster is gone or has this key, run `millpond store adopt {url}`"
+    )]
+    Plaintext { url: String },
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
@@ -132,6 +136,18 @@ impl<'a> Ownership<'a> {
     /// Fails unless the store is this cluster's. Writes nothing.
     pub async fn check(&self, store: &dyn ObjectStore) -> Result<(), OwnershipError> {
         if self.is_supported() { self.inspect(store).await.map(drop) } else { Ok(()) }
+    }
+
+    /// Fails if the key file does not open the store, or if a write would encrypt a store that another cluster uses, unless this one has adopted it.
+    pub async fn check_encryption(&self, store: &dyn ObjectStore) -> Result<(), OwnershipError> {
+        let encrypts = store.check_keys().await?.is_empty() && self.context.config().node.encryption.key_file.is_some();
+        if !encrypts || !self.is_supported() || self.epoch() > 0 {
+            return Ok(());
+        }
+        let is_other =
+            |object: &String| object.contains('/') && object.split('-').next() != self.name.split('-').next();
+        let is_shared = store.list(MARKERS_DIR.to_owned()).await?.iter().any(is_other);
+        if is_shared { Err(OwnershipError::Plaintext { url: self.url.clone() }) } else { Ok(()) }
     }
 
     /// Like [`Self::check`], and also for the claims that other nodes have made on this backup store, or made under another URL.

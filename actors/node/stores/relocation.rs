@@ -231,8 +231,10 @@ impl StorageHandle {
             let url = former.value.directory_in(from.as_str()).map(|directory| directory_url(to.as_str(), directory));
             self.change(url.and_then(|url| FormerTier { url, ..former.value }.record(cluster.catalogue()))).await?;
         }
-        let old = directory_url(from.as_str(), self.directory()?.id);
-        self.change(FormerTier::at(old).record(cluster.catalogue())).await?;
+        let [old, new] = [from, to].map(|url| self.directory().map(|it| directory_url(url.as_str(), it.id)));
+        // A tier that moves back was a former one.
+        self.change(FormerTier::get(cluster.catalogue(), &new?)?.map(|former| former.remove())).await?;
+        self.change(FormerTier::at(old?).record(cluster.catalogue())).await?;
         self.change(location.replace(&TierLocation { url: to.to_string() })).await
     }
 

@@ -1,4 +1,4 @@
-//! Mistakes during the rotation of a key.
+//! Mistakes with keys: one that is dropped too early, and one that would lock a cluster out of its stores.
 
 use super::*;
 
@@ -30,4 +30,30 @@ async fn a_master_key_that_the_tier_or_a_copy_of_a_store_still_needs_is_not_drop
     fs::write(&key, text.lines().find(|line| line.starts_with("2 ")).unwrap()).unwrap();
     source.delete_marked().await;
     source.wait_for_status("lacks master key 1").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn neither_another_cluster_nor_a_repair_encrypts_the_stores_of_a_cluster_without_a_key() {
+    let source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    let (key, [tier, backups]) =
+        (source.path("key").display().to_string(), ["tier", "backups"].map(|name| url(&source.path(name))));
+    source.world.run(&["key", "generate", &key]).await;
+    let settings = format!("[encryption]\nkey_file = {key:?}\n[limits]\nhead_age_max = '1s'\n");
+    let mut world = TestCluster::prepare_shards(1, 1, &settings, &format!("[tier]\nurl = {tier:?}\nafter = '1d'\n"));
+    world.start_all().await;
+    let staging = Source { world, dir: tempfile::tempdir().unwrap() };
+    staging.store(3).await;
+    staging.wait_for_status("without encryption").await;
+    let back_up = ["backup", "run", &backups, "--node", &staging.world.url(1)];
+    assert!(staging.world.run_failing(&back_up).await.contains("without encryption"));
+
+    fs::remove_file(files(&source.path("tier"), ".blocks").remove(0)).unwrap();
+    source
+        .world
+        .run(&["tier", "repair", &tier, "--from", &backups, "--key-file", &key, "--node", &source.world.url(1)])
+        .await;
+    assert!(!source.path("tier/keyring").exists() && !source.path("backups/keyring").exists());
+    staging.change_store(&["adopt", &backups, "-y"]).await.unwrap();
+    staging.world.run(&back_up).await;
 }

@@ -56,7 +56,7 @@ impl StorageHandle {
             }
             let claims = tier.recorded_url().is_some() && (usage == TierUse::Change || ownership.lacks_marker());
             let store = tier.store().await?;
-            store.check_keys().await?;
+            ownership.check_encryption(&*store).await?;
             if claims { ownership.claim(&*store).await } else { ownership.check(&*store).await }
         };
         let deadline = limits::TIER_REQUEST_DEADLINE;
@@ -66,7 +66,9 @@ impl StorageHandle {
                 JobError::Store(error)
             }
             OwnershipError::Catalogue(_) | OwnershipError::Unreachable(_) => JobError::waiting(error),
-            OwnershipError::NotOwned { .. } | OwnershipError::Undecodable(_) => JobError::failed(error),
+            OwnershipError::NotOwned { .. } | OwnershipError::Plaintext { .. } | OwnershipError::Undecodable(_) => {
+                JobError::failed(error)
+            }
         })
     }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_actors::backup::store::BackupStore;
+use millpond_actors::stores::ownership::MARKERS_DIR;
 use millpond_api::backup::{AcceptLossRequest, ShardTierReport};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ClusterId, ShardId};
@@ -133,8 +134,14 @@ async fn give_up(
 async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
     let cluster = ClusterId(u128::from_str_radix(&report.cluster, 16).context("unexpected response")?);
     let used = report.url.as_deref().context("the cluster has no tier")?;
-    let options = StoreOptions { key_file: args.key_file.clone(), create_dir: false, profile: Profile::Backup };
-    let tier = Store::open(args.url.as_str(), options)?;
+    let open = |key_file| {
+        Store::open(args.url.as_str(), StoreOptions { key_file, create_dir: false, profile: Profile::Backup })
+    };
+    let mut tier = open(args.key_file.clone())?;
+    // The nodes have marked it without a key, so they could not read it if a repair encrypted it.
+    if tier.master_keys().await?.is_empty() && !tier.list(MARKERS_DIR).await?.is_empty() {
+        tier = open(None)?;
+    }
     // A shared directory may have another path on this host, but a mistyped URL must not get a copy of the whole tier.
     let is_tier = used == args.url.as_str() || !tier.list(&report.cluster).await?.is_empty();
     ensure!(is_tier, "{} has no object of this cluster, whose tier is {used}", args.url);
