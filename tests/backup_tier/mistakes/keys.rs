@@ -2,8 +2,8 @@
 
 use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_master_key_that_the_tier_or_a_copy_of_a_store_still_needs_is_not_dropped_unnoticed() {
+/// Returns a cluster that has turned encryption on and made a backup, and its key file.
+async fn encrypted() -> (Source, String) {
     let mut source = Source::start(1, "1h").await;
     let key = source.path("master.key").display().to_string();
     source.world.run(&["key", "generate", &key]).await;
@@ -17,6 +17,12 @@ async fn a_master_key_that_the_tier_or_a_copy_of_a_store_still_needs_is_not_drop
     source.back_up(1, "backups").await;
     let is_encrypted = async || source.path("tier/keyring").exists().then_some(()).ok_or_else(String::new);
     wait_until("the tier is encrypted", WAIT_TIMEOUT, is_encrypted).await;
+    (source, key)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_master_key_that_the_tier_or_a_copy_of_a_store_still_needs_is_not_dropped_unnoticed() {
+    let (source, key) = encrypted().await;
     copy_dir(&source.path("backups"), &source.path("copy"));
     fs::create_dir(source.path("mount")).unwrap();
     let [backups, copy, mount] = ["backups", "copy", "mount"].map(|name| url(&source.path(name)));
@@ -56,4 +62,22 @@ async fn neither_another_cluster_nor_a_repair_encrypts_the_stores_of_a_cluster_w
     assert!(!source.path("tier/keyring").exists() && !source.path("backups/keyring").exists());
     staging.change_store(&["adopt", &backups, "-y"]).await.unwrap();
     staging.world.run(&back_up).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repair_writes_no_plaintext_to_a_tier_that_has_lost_its_key_ring() {
+    let (source, key) = encrypted().await;
+    let [tier, backups] = ["tier", "backups"].map(|name| url(&source.path(name)));
+    wait_until("a marker is encrypted", WAIT_TIMEOUT, async || {
+        containing(&source.path("tier/owners"), "MPENC").pop().ok_or_else(String::new)
+    })
+    .await;
+    fs::remove_dir_all(source.path("tier/keyring")).unwrap();
+    let lost = files(&source.path("tier"), ".blocks").remove(0);
+    fs::remove_file(&lost).unwrap();
+    source
+        .world
+        .run(&["tier", "repair", &tier, "--from", &backups, "--key-file", &key, "--node", &source.world.url(1)])
+        .await;
+    assert!(fs::read(lost).unwrap().starts_with(b"\x89MPENC"));
 }

@@ -19,7 +19,7 @@ use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::storage::tier::TieredBundle;
 use millpond_core::time::to_rfc3339;
-use millpond_store::{Profile, Store, StoreOptions};
+use millpond_store::{Profile, Store, StoreErrorKind, StoreOptions};
 
 use self::bundle::{Findings, Stores};
 use super::backup::{ProgressReporter, store_argument};
@@ -131,6 +131,20 @@ async fn give_up(
     wait(Some(REWRITE_TIMEOUT), replaced).await.map(drop)
 }
 
+/// Returns true if a store has no key ring, and only markers in plaintext. One that has merely lost its key ring has encrypted ones.
+async fn is_marked_without_key(store: &Store) -> Result<bool> {
+    let markers = if store.master_keys().await?.is_empty() { store.list(MARKERS_DIR).await? } else { Vec::new() };
+    for marker in &markers {
+        match store.get(&format!("{MARKERS_DIR}/{}", marker.name)).await {
+            Err(error) if error.kind() == StoreErrorKind::Key => return Ok(false),
+            // A node has just replaced it.
+            Err(error) if error.kind() == StoreErrorKind::Missing => {}
+            outcome => drop(outcome?),
+        }
+    }
+    Ok(!markers.is_empty())
+}
+
 async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
     let cluster = ClusterId(u128::from_str_radix(&report.cluster, 16).context("unexpected response")?);
     let used = report.url.as_deref().context("the cluster has no tier")?;
@@ -138,8 +152,8 @@ async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
         Store::open(args.url.as_str(), StoreOptions { key_file, create_dir: false, profile: Profile::Backup })
     };
     let mut tier = open(args.key_file.clone())?;
-    // The nodes have marked it without a key, so they could not read it if a repair encrypted it.
-    if tier.master_keys().await?.is_empty() && !tier.list(MARKERS_DIR).await?.is_empty() {
+    // The nodes could not read it if a repair encrypted it.
+    if is_marked_without_key(&open(None)?).await? {
         tier = open(None)?;
     }
     // A shared directory may have another path on this host, but a mistyped URL must not get a copy of the whole tier.
