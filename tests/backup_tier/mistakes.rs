@@ -571,3 +571,17 @@ async fn a_copy_of_a_store_that_is_one_change_old_does_not_pass_for_it() {
     source.change_store(&["adopt", &url(&source.path("backups"))]).await.unwrap();
     source.back_up(1, "backups").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repair_writes_nothing_to_a_directory_without_the_markers_that_the_nodes_see() {
+    let source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    let other = source.path("other");
+    copy_dir(&source.path("tier"), &other);
+    fs::remove_dir_all(other.join("owners")).unwrap();
+    fs::remove_file(files(&other, ".blocks").remove(0)).unwrap();
+    let repair =
+        ["tier", "repair", &url(&other), "--from", &url(&source.path("backups")), "--node", &source.world.url(1)];
+    assert!(source.world.run_failing(&repair).await.contains("Mount it here"));
+    assert!(files(&other, ".blocks").is_empty());
+}

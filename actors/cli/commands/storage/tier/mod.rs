@@ -13,21 +13,24 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_actors::backup::store::BackupStore;
-use millpond_actors::stores::ownership::MARKERS_DIR;
+use millpond_actors::stores::ownership::{MARKERS_DIR, tier_markers};
 use millpond_api::backup::{AcceptLossRequest, ShardTierReport};
 use millpond_core::config::BackupStoreUrl;
-use millpond_core::id::{ClusterId, ShardId};
+use millpond_core::id::{ClusterId, ClusterVersion, ShardId};
+use millpond_core::limits::TIER_OWNER_RETRY;
 use millpond_core::storage::tier::TieredBundle;
 use millpond_core::time::to_rfc3339;
 use millpond_store::{Profile, Store, StoreErrorKind, StoreOptions};
 
 use self::bundle::{Findings, Stores};
 use super::backup::{ProgressReporter, store_argument};
-use crate::cluster::admin::{ClusterChangeProgress, post, wait};
+use crate::cluster::admin::{ClusterChangeProgress, cluster, post, wait};
 use crate::commands::{NodesArgs, fetch_json, pluralize};
 
 /// How long the cluster may take to rewrite one bundle.
 const REWRITE_TIMEOUT: Duration = Duration::from_secs(1_800);
+/// How long the nodes may take to mark a tier that was just adopted.
+const MARK_TIMEOUT: Duration = TIER_OWNER_RETRY.saturating_mul(3);
 
 /// Check and repair the tier, the object store that holds old segments
 #[derive(ClapArgs, Debug)]
@@ -80,12 +83,15 @@ pub(crate) async fn run(Args { command: Command::Repair(args) }: Args) -> Result
     if let Some(why) = first.refusal.as_ref().filter(|_| !args.dry_run) {
         bail!("{why}");
     }
-    let stores = open(&args, &first).await?;
     let mut bundles = Vec::new();
     for shard in (0..first.shards).map(ShardId) {
         bundles
             .extend(listing(&args.nodes, shard).await?.bundles.into_iter().map(|entry| TieredBundle { shard, entry }));
     }
+    let is_marked = first.refusal.is_none()
+        && !bundles.is_empty()
+        && cluster(&args.nodes).await?.upgrade.level >= ClusterVersion::RECOVERY;
+    let stores = open(&args, &first, is_marked).await?;
     let mut progress = ProgressReporter::new("tier repair");
     let outcome = repair_all(&args, &stores, &bundles, &mut progress).await;
     progress.end();
@@ -145,20 +151,33 @@ async fn is_marked_without_key(store: &Store) -> Result<bool> {
     Ok(!markers.is_empty())
 }
 
-async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
+/// `is_marked` says that the nodes have marked the tier, or are about to.
+async fn open(args: &RepairArgs, report: &ShardTierReport, is_marked: bool) -> Result<Stores> {
     let cluster = ClusterId(u128::from_str_radix(&report.cluster, 16).context("unexpected response")?);
     let used = report.url.as_deref().context("the cluster has no tier")?;
     let open = |key_file| {
         Store::open(args.url.as_str(), StoreOptions { key_file, create_dir: false, profile: Profile::Backup })
     };
     let mut tier = open(args.key_file.clone())?;
+    // A shared directory may have another path on this host, but a mistyped URL or a mount point must not get a copy of the whole tier.
+    let is_tier = used == args.url.as_str() || !tier.list(&report.cluster).await?.is_empty();
+    ensure!(is_tier, "{} has no object of this cluster, whose tier is {used}", args.url);
+    let markers = tier_markers(cluster);
+    if is_marked && tier.list(&markers).await?.is_empty() {
+        let marked = async || {
+            let why = "it lacks the cluster's markers as this host sees it. Mount it here; if it is mounted, `millpond status` says why the nodes do not mark it";
+            Ok(if tier.list(&markers).await?.is_empty() {
+                ClusterChangeProgress::Wait(format!("{}: {why}", args.url))
+            } else {
+                ClusterChangeProgress::Done(String::new())
+            })
+        };
+        wait(Some(MARK_TIMEOUT), marked).await?;
+    }
     // The nodes could not read it if a repair encrypted it.
     if is_marked_without_key(&open(None)?).await? {
         tier = open(None)?;
     }
-    // A shared directory may have another path on this host, but a mistyped URL must not get a copy of the whole tier.
-    let is_tier = used == args.url.as_str() || !tier.list(&report.cluster).await?.is_empty();
-    ensure!(is_tier, "{} has no object of this cluster, whose tier is {used}", args.url);
     let backups = args.from.as_ref().map(|url| BackupStore::open(url, args.key_file.clone())).transpose()?;
     if let Some((url, store)) = args.from.as_ref().zip(backups.as_ref())
         && store.backups().await?.is_empty()
