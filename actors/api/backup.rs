@@ -167,4 +167,7 @@ pub struct ShardTierReport {
     /// The reason why the tier must not be changed. It is checked only with `?check=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,
+    /// The name of an object that tells the tier from its older copies, if it has one. It is set only with `?check=true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub marker: Option<String>,
 }

@@ -573,12 +573,15 @@ async fn a_copy_of_a_store_that_is_one_change_old_does_not_pass_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repair_writes_nothing_to_a_directory_without_the_markers_that_the_nodes_see() {
+async fn a_repair_writes_nothing_to_an_older_copy_of_the_tier() {
     let source = Source::start(1, "1h").await;
-    source.back_up(1, "backups").await;
-    let other = source.path("other");
+    let (other, markers) = (source.path("other"), |tier: &Path| files(&tier.join("owners"), ""));
     copy_dir(&source.path("tier"), &other);
-    fs::remove_dir_all(other.join("owners")).unwrap();
+    // The tier's description names the new backup store, and that change moves the marker on.
+    source.back_up(1, "backups").await;
+    let newest = |tier: &Path| markers(tier).iter().map(|path| path.file_name().unwrap().to_owned()).max();
+    let has_moved = async || (newest(&source.path("tier")) > newest(&other)).then_some(()).ok_or_else(String::new);
+    wait_until("the tier has a newer marker", WAIT_TIMEOUT, has_moved).await;
     fs::remove_file(files(&other, ".blocks").remove(0)).unwrap();
     let repair =
         ["tier", "repair", &url(&other), "--from", &url(&source.path("backups")), "--node", &source.world.url(1)];

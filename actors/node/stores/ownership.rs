@@ -116,6 +116,14 @@ impl<'a> Ownership<'a> {
         }
     }
 
+    /// Returns the name of the newest marker in the store, or of the one that it is about to get.
+    pub async fn newest_marker(&self, store: &dyn ObjectStore) -> Option<String> {
+        let (claim, markers) = self.inspect(store).await.ok()?;
+        let claim = claim?.value;
+        let stored = markers.into_iter().max_by_key(|marker| marker.sequence).filter(|_| claim.is_marked());
+        Some(self.object(stored.unwrap_or(claim.marker)))
+    }
+
     fn known_claim(&self) -> Result<Option<Versioned<StoreClaim>>, UndecodableObject> {
         self.context.state.cluster().borrow().catalogue().get(&self.name)
     }

@@ -41,7 +41,7 @@ fn done(what: String) -> Response {
 async fn accept_loss(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
     let AcceptLossRequest { shard, bundle, searched_backups } = body_of(&storage.context, request).await?;
     let (context, shard) = (&storage.context, ShardId(shard));
-    let stores = locations::recorded_urls(&context.state.cluster().borrow()).map_err(unavailable)?;
+    let stores = locations::known_urls(&context.state.cluster().borrow()).map_err(unavailable)?;
     if let Some(url) = stores.first().filter(|_| !searched_backups) {
         let why = format!(
             "a backup may have these records; add `--from {url}`, or `millpond backup forget` it if it is gone"
@@ -111,6 +111,7 @@ async fn tier(storage: StorageHandle, request: Request) -> Result<Response, Requ
     let earlier = recoveries.iter().rev().flat_map(|recovery| [Some(recovery.predecessor), recovery.directory]);
     let mut others: Vec<_> = [state.id()].into_iter().chain(earlier).flatten().filter(|id| *id != directory).collect();
     others.dedup();
+    let marker = async { Ownership::of_tier(context).newest_marker(&*context.tier.store().await.ok()?).await };
     let report = ShardTierReport {
         cluster: directory.to_string(),
         predecessors: others.iter().map(ToString::to_string).collect(),
@@ -118,6 +119,7 @@ async fn tier(storage: StorageHandle, request: Request) -> Result<Response, Requ
         shards,
         bundles,
         refusal: if checks { storage.tier_refusal().await } else { None },
+        marker: if checks { marker.await } else { None },
     };
     Ok(json(StatusCode::OK, &report))
 }

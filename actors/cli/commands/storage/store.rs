@@ -125,7 +125,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Move { from, to, nodes } => {
             post_within(TIMEOUT, &nodes, "/api/v1/stores/move", &json!({ "from": from.as_str(), "to": to.as_str() }))
                 .await?;
-            say!("this cluster uses {to}; deletes no longer reach {from}, so verify the copy and remove the original")?;
+            say!(
+                "this cluster uses {to}; deletes no longer reach {from}, so verify the copy and remove the original, unless another cluster uses it"
+            )?;
         }
         Command::Detach { url, accept_data_loss, change } => {
             let danger = format!("This cluster will no longer read the records in {url}, or delete any there.");

@@ -13,10 +13,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_actors::backup::store::BackupStore;
-use millpond_actors::stores::ownership::{MARKERS_DIR, tier_markers};
+use millpond_actors::stores::ownership::MARKERS_DIR;
 use millpond_api::backup::{AcceptLossRequest, ShardTierReport};
 use millpond_core::config::BackupStoreUrl;
-use millpond_core::id::{ClusterId, ClusterVersion, ShardId};
+use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits::TIER_OWNER_RETRY;
 use millpond_core::storage::tier::TieredBundle;
 use millpond_core::time::to_rfc3339;
@@ -24,9 +24,10 @@ use millpond_store::{Profile, Store, StoreErrorKind, StoreOptions};
 
 use self::bundle::{Findings, Stores};
 use super::backup::{ProgressReporter, store_argument};
-use crate::cluster::admin::{ClusterChangeProgress, cluster, post, wait};
+use crate::cluster::admin::{ClusterChangeProgress, post, wait};
 use crate::commands::{NodesArgs, fetch_json, pluralize};
 
+const CHECK_PATH: &str = "/api/v1/shards/0/tier?check=true";
 /// How long the cluster may take to rewrite one bundle.
 const REWRITE_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// How long the nodes may take to mark a tier that was just adopted.
@@ -79,7 +80,7 @@ struct RepairArgs {
 }
 
 pub(crate) async fn run(Args { command: Command::Repair(args) }: Args) -> Result<ExitCode> {
-    let first: ShardTierReport = fetch_json(&args.nodes, "/api/v1/shards/0/tier?check=true").await?;
+    let first: ShardTierReport = fetch_json(&args.nodes, CHECK_PATH).await?;
     if let Some(why) = first.refusal.as_ref().filter(|_| !args.dry_run) {
         bail!("{why}");
     }
@@ -88,10 +89,7 @@ pub(crate) async fn run(Args { command: Command::Repair(args) }: Args) -> Result
         bundles
             .extend(listing(&args.nodes, shard).await?.bundles.into_iter().map(|entry| TieredBundle { shard, entry }));
     }
-    let is_marked = first.refusal.is_none()
-        && !bundles.is_empty()
-        && cluster(&args.nodes).await?.upgrade.level >= ClusterVersion::RECOVERY;
-    let stores = open(&args, &first, is_marked).await?;
+    let stores = open(&args, &first).await?;
     let mut progress = ProgressReporter::new("tier repair");
     let outcome = repair_all(&args, &stores, &bundles, &mut progress).await;
     progress.end();
@@ -151,8 +149,7 @@ async fn is_marked_without_key(store: &Store) -> Result<bool> {
     Ok(!markers.is_empty())
 }
 
-/// `is_marked` says that the nodes have marked the tier, or are about to.
-async fn open(args: &RepairArgs, report: &ShardTierReport, is_marked: bool) -> Result<Stores> {
+async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
     let cluster = ClusterId(u128::from_str_radix(&report.cluster, 16).context("unexpected response")?);
     let used = report.url.as_deref().context("the cluster has no tier")?;
     let open = |key_file| {
@@ -162,17 +159,25 @@ async fn open(args: &RepairArgs, report: &ShardTierReport, is_marked: bool) -> R
     // A shared directory may have another path on this host, but a mistyped URL or a mount point must not get a copy of the whole tier.
     let is_tier = used == args.url.as_str() || !tier.list(&report.cluster).await?.is_empty();
     ensure!(is_tier, "{} has no object of this cluster, whose tier is {used}", args.url);
-    let markers = tier_markers(cluster);
-    if is_marked && tier.list(&markers).await?.is_empty() {
-        let marked = async || {
-            let why = "it lacks the cluster's markers as this host sees it. Mount it here; if it is mounted, `millpond status` says why the nodes do not mark it";
-            Ok(if tier.list(&markers).await?.is_empty() {
-                ClusterChangeProgress::Wait(format!("{}: {why}", args.url))
-            } else {
+    // The marker moves on with every change, so the node is asked again.
+    let has = async |marker: &Option<String>| {
+        let Some((dir, name)) = marker.as_deref().and_then(|marker| marker.rsplit_once('/')) else { return Ok(false) };
+        anyhow::Ok(tier.list(dir).await?.iter().any(|object| object.name == name))
+    };
+    if report.marker.is_some() && !has(&report.marker).await? {
+        let is_same = async || {
+            let report: ShardTierReport = fetch_json(&args.nodes, CHECK_PATH).await?;
+            let why = format!(
+                "{} lacks the newest marker of the cluster's tier, {used}. Mount it here, or correct the URL or --node",
+                args.url
+            );
+            Ok(if has(&report.marker).await? {
                 ClusterChangeProgress::Done(String::new())
+            } else {
+                ClusterChangeProgress::Wait(why)
             })
         };
-        wait(Some(MARK_TIMEOUT), marked).await?;
+        wait(Some(MARK_TIMEOUT), is_same).await?;
     }
     // The nodes could not read it if a repair encrypted it.
     if is_marked_without_key(&open(None)?).await? {
