@@ -12,8 +12,6 @@ pub const SIZE_SYNTAX: &str =
 
 const SECOND: u64 = 1_000_000_000;
 const DAY: u64 = 86_400 * SECOND;
-/// The units that Go knows, which are those up to an hour.
-pub const GO_DURATION_UNITS: &[(&str, u64)] = DURATION_UNITS.split_at(8).0;
 /// The length of each unit in nanoseconds. Microseconds can be written with the micro sign or the Greek letter mu.
 const DURATION_UNITS: [(&str, u64); 11] = [
     ("ns", 1),

@@ -23,7 +23,9 @@ use super::partial::{
     CountTable, ITEM_BYTES, NameValuePairs, PartialAggregateSeries, PartialData, PartialRecords, PartialResult,
     ScanStats, pairs_bytes,
 };
-use super::plan::{EvalPoints, LogQuery, MetricQuery, Query, ShardOperation, ShardRequest, SortDirection, leaves};
+use super::plan::{
+    EvalPoints, LogQuery, MetricQuery, Query, ShardOperation, ShardRequest, SortDirection, UnwrapQuery, leaves,
+};
 use super::range::{PartialAggregateKind, RangeEvaluator, SeriesAggregates};
 use super::search::page::RecordId;
 use super::series::SeriesIndex;
@@ -453,8 +455,14 @@ fn add_counts(held: &mut CountsBySeries, found: &CountTable) -> usize {
 
 impl RangeAccumulator {
     fn new(request: &ShardRequest) -> Self {
-        let ShardOperation::Numbers(query) = &request.want else { return Self::Counts(CountsBySeries::default()) };
-        Self::Folds(query.keep, BTreeMap::new())
+        match &request.want {
+            ShardOperation::Numbers(UnwrapQuery { keep, .. }) => Self::Folds(*keep, BTreeMap::new()),
+            ShardOperation::Counts(_)
+            | ShardOperation::Records(_)
+            | ShardOperation::Streams(_)
+            | ShardOperation::Offsets(_)
+            | ShardOperation::Overview(_) => Self::Counts(CountsBySeries::default()),
+        }
     }
 
     /// Merges one shard's counts or partial aggregates. Returns the memory they use in bytes, and how many samples they keep individually

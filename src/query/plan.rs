@@ -452,10 +452,23 @@ pub(super) struct RangeAggregationRef<'a> {
 /// Returns true if the vector aggregation can be pushed down to the shards without changing the result.
 fn can_push_down(above: AggregateOp, range: RangeOp) -> bool {
     match above {
-        AggregateOp::Sum => matches!(
-            range,
-            RangeOp::CountOverTime | RangeOp::Rate | RangeOp::BytesOverTime | RangeOp::BytesRate | RangeOp::SumOverTime
-        ),
+        AggregateOp::Sum => match range {
+            RangeOp::CountOverTime
+            | RangeOp::Rate
+            | RangeOp::BytesOverTime
+            | RangeOp::BytesRate
+            | RangeOp::SumOverTime => true,
+            RangeOp::RateCounter
+            | RangeOp::AvgOverTime
+            | RangeOp::MinOverTime
+            | RangeOp::MaxOverTime
+            | RangeOp::FirstOverTime
+            | RangeOp::LastOverTime
+            | RangeOp::StddevOverTime
+            | RangeOp::StdvarOverTime
+            | RangeOp::QuantileOverTime
+            | RangeOp::AbsentOverTime => false,
+        },
         AggregateOp::Min => range == RangeOp::MinOverTime,
         AggregateOp::Max => range == RangeOp::MaxOverTime,
         AggregateOp::Count

@@ -1,7 +1,17 @@
 //! Parses quantities in log lines: Go durations and human-readable sizes. The `time` module parses durations in queries, which may also use
 //! days, weeks and years.
 
-use millpond_base::units::GO_DURATION_UNITS;
+const SECOND: u64 = 1_000_000_000;
+const UNITS: [(&str, u64); 8] = [
+    ("ns", 1),
+    ("us", 1_000),
+    ("µs", 1_000),
+    ("μs", 1_000),
+    ("ms", 1_000_000),
+    ("s", SECOND),
+    ("m", 60 * SECOND),
+    ("h", 3_600 * SECOND),
+];
 
 /// Size units, without the optional trailing `b`.
 const SIZES: [(&str, f64); 13] = [
@@ -57,7 +67,7 @@ fn term(text: &str) -> Option<(u64, &str)> {
     }
     let characters = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
     let (unit, rest) = rest.split_at(characters);
-    let (_, unit) = GO_DURATION_UNITS.iter().find(|(name, _)| *name == unit)?;
+    let (_, unit) = UNITS.iter().find(|(name, _)| *name == unit)?;
     let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
     let (part, scale) = fraction.bytes().fold((0_u64, 1.0), |(part, scale), byte| {
         // Digits that would overflow are below nanosecond precision, so ignore them.
@@ -89,7 +99,7 @@ mod tests {
 
     use super::*;
 
-    const NANO: i64 = 1_000_000_000;
+    const NANO: i64 = SECOND as i64;
 
     #[test]
     fn durations_parse_as_in_go() {

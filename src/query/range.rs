@@ -356,25 +356,50 @@ impl RangeEvaluator {
     /// evaluates to 1.
     pub fn evaluate_folds(&self, folds: SeriesAggregates) -> Vec<(u32, f64)> {
         let count = self.points.count;
-        if self.op == RangeOp::QuantileOverTime {
-            return quantile(self.parameter.unwrap_or(f64::NAN), folds, count);
+        match self.op {
+            RangeOp::QuantileOverTime => quantile(self.parameter.unwrap_or(f64::NAN), folds, count),
+            RangeOp::RateCounter => self.rate_counter(folds),
+            RangeOp::CountOverTime
+            | RangeOp::Rate
+            | RangeOp::BytesOverTime
+            | RangeOp::BytesRate
+            | RangeOp::SumOverTime
+            | RangeOp::AvgOverTime
+            | RangeOp::MinOverTime
+            | RangeOp::MaxOverTime
+            | RangeOp::FirstOverTime
+            | RangeOp::LastOverTime
+            | RangeOp::StddevOverTime
+            | RangeOp::StdvarOverTime
+            | RangeOp::AbsentOverTime => {
+                let mut values = Vec::new();
+                let join = |left: &mut PartialAggregate, right: &PartialAggregate| left.merge(right);
+                slide(folds.into_iter().collect(), count, join, |point, fold| values.push((point, self.value(fold))));
+                values
+            }
         }
-        if self.op == RangeOp::RateCounter {
-            return self.rate_counter(folds);
-        }
-        let mut values = Vec::new();
-        slide(folds.into_iter().collect(), count, PartialAggregate::merge, |point, fold| {
-            values.push((point, self.value(fold)))
-        });
-        values
     }
 
     fn value(&self, fold: &PartialAggregate) -> f64 {
         match fold {
             PartialAggregate::Presence => 1.0,
-            PartialAggregate::Sum(_, sum) if self.op == RangeOp::Rate => sum.value() / self.seconds(),
-            PartialAggregate::Sum(count, sum) if self.op == RangeOp::AvgOverTime => sum.value() / *count as f64,
-            PartialAggregate::Sum(_, sum) => sum.value(),
+            PartialAggregate::Sum(count, sum) => match self.op {
+                RangeOp::Rate => sum.value() / self.seconds(),
+                RangeOp::AvgOverTime => sum.value() / *count as f64,
+                RangeOp::CountOverTime
+                | RangeOp::RateCounter
+                | RangeOp::BytesOverTime
+                | RangeOp::BytesRate
+                | RangeOp::SumOverTime
+                | RangeOp::MinOverTime
+                | RangeOp::MaxOverTime
+                | RangeOp::FirstOverTime
+                | RangeOp::LastOverTime
+                | RangeOp::StddevOverTime
+                | RangeOp::StdvarOverTime
+                | RangeOp::QuantileOverTime
+                | RangeOp::AbsentOverTime => sum.value(),
+            },
             PartialAggregate::Moments(moments) if self.op == RangeOp::StddevOverTime => moments.variance().sqrt(),
             PartialAggregate::Moments(moments) => moments.variance(),
             PartialAggregate::Least(value) | PartialAggregate::Most(value) => *value,
@@ -386,9 +411,16 @@ impl RangeEvaluator {
     }
 
     fn rate_counter(&self, folds: SeriesAggregates) -> Vec<(u32, f64)> {
-        let samples = |(range, fold): (PointRange, PartialAggregate)| {
-            let PartialAggregate::Samples(samples) = fold else { return Vec::new() };
-            samples.into_iter().map(|sample| (range, sample)).collect()
+        let samples = |(range, fold): (PointRange, PartialAggregate)| match fold {
+            PartialAggregate::Samples(samples) => samples.into_iter().map(|sample| (range, sample)).collect(),
+            PartialAggregate::Presence
+            | PartialAggregate::Sum(..)
+            | PartialAggregate::Moments(_)
+            | PartialAggregate::Least(_)
+            | PartialAggregate::Most(_)
+            | PartialAggregate::First(_)
+            | PartialAggregate::Last(_)
+            | PartialAggregate::Values(_) => Vec::new(),
         };
         let mut samples: Vec<(PointRange, UnwrappedSample)> = folds.into_iter().flat_map(samples).collect();
         samples.sort_by_key(|(_, sample)| sample.key());

@@ -698,10 +698,14 @@ fn attempt_error(refusal: TransferRefusal) -> ShardBackupError {
 }
 
 fn from_call_error(error: PeerRpcError) -> ShardBackupError {
-    if let PeerRpcError::Fault { fault, .. } = &error
-        && fault.code == RpcFaultCode::Application
-    {
-        return attempt_error(TransferRefusal::decode(&fault.detail));
+    match error {
+        PeerRpcError::Fault { fault, .. } if fault.code == RpcFaultCode::Application => {
+            attempt_error(TransferRefusal::decode(&fault.detail))
+        }
+        PeerRpcError::Fault { .. }
+        | PeerRpcError::Overloaded(_)
+        | PeerRpcError::Timeout(_)
+        | PeerRpcError::Unreachable(_)
+        | PeerRpcError::TooLarge(_) => ShardBackupError::Retry(error.to_string()),
     }
-    ShardBackupError::Retry(error.to_string())
 }

@@ -55,8 +55,25 @@ pub enum MetadataOutcome {
 
 impl From<ClusterCommandOutcome> for MetadataOutcome {
     fn from(applied: ClusterCommandOutcome) -> Self {
-        let ClusterCommandOutcome::Refused { why } = applied else { return Self::Done };
-        Self::Refused { class: why.class(), why: why.to_string() }
+        match applied {
+            ClusterCommandOutcome::Refused { why } => Self::Refused { class: why.class(), why: why.to_string() },
+            ClusterCommandOutcome::Nothing
+            | ClusterCommandOutcome::Formed { .. }
+            | ClusterCommandOutcome::Placed { .. }
+            | ClusterCommandOutcome::MoveStarted { .. }
+            | ClusterCommandOutcome::MoveEnded { .. }
+            | ClusterCommandOutcome::Confirmed { .. }
+            | ClusterCommandOutcome::RemovalExtended { .. }
+            | ClusterCommandOutcome::Cancelled { .. }
+            | ClusterCommandOutcome::NodeChanged { .. }
+            | ClusterCommandOutcome::DataDirReplaced { .. }
+            | ClusterCommandOutcome::ReplicationSet { .. }
+            | ClusterCommandOutcome::VersionRaised { .. }
+            | ClusterCommandOutcome::ShardsAdded { .. }
+            | ClusterCommandOutcome::ShardsOpened { .. }
+            | ClusterCommandOutcome::CatalogueChanged
+            | ClusterCommandOutcome::AccessChanged => Self::Done,
+        }
     }
 }
 
