@@ -107,7 +107,7 @@ impl BackupHandle {
     /// Returns the actor's child spec, for the root supervisor.
     pub fn spec(&self) -> ChildSpec {
         let backups = self.clone();
-        ChildSpec::new(&self.address, self.context.env.knobs.isolated, move || (BackupActor, backups.clone()))
+        ChildSpec::new::<BackupActor>(&self.address, self.context.env.knobs.isolated, move || backups.clone())
     }
 
     /// Returns this node's backup status.
@@ -128,10 +128,7 @@ impl BackupHandle {
 
 /// The actor that runs backups.
 #[derive(Debug)]
-pub struct BackupActor;
-
-#[derive(Debug)]
-pub struct BackupActorState {
+pub struct BackupActor {
     myself: SelfRef<BackupMessage>,
     backups: BackupHandle,
     running: Option<RunningBackup>,
@@ -158,7 +155,7 @@ enum NewestBackupTime {
     Known(Option<i64>),
 }
 
-impl Drop for BackupActorState {
+impl Drop for BackupActor {
     fn drop(&mut self) {
         if let Some(running) = self.running.take() {
             running.task.abort();
@@ -170,40 +167,30 @@ impl Drop for BackupActorState {
 impl Actor for BackupActor {
     type Message = BackupMessage;
     type Arguments = BackupHandle;
-    type State = BackupActorState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<BackupMessage>,
-        backups: BackupHandle,
-    ) -> Result<BackupActorState, ActorError> {
+    async fn pre_start(myself: &SelfRef<BackupMessage>, backups: BackupHandle) -> Result<Self, ActorError> {
         if backups.context.config().cluster.backup.is_some() {
             drop(myself.cast_every(limits::BACKUP_TICK, || BackupMessage::Tick));
         }
         let (newest, not_before) = (NewestBackupTime::Unknown, Instant::now());
-        Ok(BackupActorState { myself: myself.clone(), backups, running: None, newest, not_before })
+        Ok(Self { myself: myself.clone(), backups, running: None, newest, not_before })
     }
 
-    async fn handle(
-        &self,
-        _: &SelfRef<BackupMessage>,
-        message: BackupMessage,
-        state: &mut BackupActorState,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, _: &SelfRef<BackupMessage>, message: BackupMessage) -> Result<(), ActorError> {
         match message {
             BackupMessage::Begin { url, is_full, reply } => {
                 // A caller that stopped waiting can find the backup in this node's backup status.
-                let _ = reply.send(state.begin(url, None, is_full));
+                let _ = reply.send(self.begin(url, None, is_full));
             }
-            BackupMessage::Tick => state.tick(),
-            BackupMessage::NewestLoaded(outcome) => state.on_newest_loaded(outcome),
-            BackupMessage::Ended(outcome) => state.on_ended(*outcome),
+            BackupMessage::Tick => self.tick(),
+            BackupMessage::NewestLoaded(outcome) => self.on_newest_loaded(outcome),
+            BackupMessage::Ended(outcome) => self.on_ended(*outcome),
         }
         Ok(())
     }
 }
 
-impl BackupActorState {
+impl BackupActor {
     fn context(&self) -> &NodeContext {
         &self.backups.context
     }

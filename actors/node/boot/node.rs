@@ -127,7 +127,7 @@ impl Node {
             &kafka,
             closing.subscribe(),
         ))?;
-        let root = spawn_root(&context.tree.register(ROOT, None), SupervisorActor, table.into_children()).await?;
+        let root = spawn_root::<SupervisorActor>(&context.tree.register(ROOT, None), table.into_children()).await?;
         Ok(NodeHandle { root, context, queries, storage, kafka, http, reloader, closing })
     }
 }

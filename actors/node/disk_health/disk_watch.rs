@@ -27,10 +27,6 @@ pub enum DiskWatchMessage {
     Checked(io::Result<(u64, u64)>),
 }
 
-/// The actor that monitors disk usage.
-#[derive(Debug)]
-pub struct DiskWatch;
-
 #[derive(Clone, Debug)]
 pub struct DiskWatchArguments {
     /// The node's configuration, which includes the disk usage thresholds.
@@ -41,8 +37,9 @@ pub struct DiskWatchArguments {
     pub disk: BallastedDisk,
 }
 
+/// The actor that monitors disk usage.
 #[derive(Debug)]
-pub struct DiskWatchState {
+pub struct DiskWatch {
     arguments: DiskWatchArguments,
     /// Whether a disk usage check is running on a worker thread.
     checking: bool,
@@ -52,31 +49,25 @@ pub struct DiskWatchState {
 impl Actor for DiskWatch {
     type Message = DiskWatchMessage;
     type Arguments = DiskWatchArguments;
-    type State = DiskWatchState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<DiskWatchMessage>,
-        arguments: DiskWatchArguments,
-    ) -> Result<DiskWatchState, ActorError> {
+    async fn pre_start(myself: &SelfRef<DiskWatchMessage>, arguments: DiskWatchArguments) -> Result<Self, ActorError> {
         drop(myself.cast_every(limits::HEALTH_TICK, || DiskWatchMessage::Tick));
-        let mut state = DiskWatchState { arguments, checking: false, ticks: 0 };
+        let mut state = Self { arguments, checking: false, ticks: 0 };
         state.check(myself);
         Ok(state)
     }
 
     async fn handle(
-        &self,
+        &mut self,
         myself: &SelfRef<DiskWatchMessage>,
         message: DiskWatchMessage,
-        state: &mut DiskWatchState,
     ) -> Result<(), ActorError> {
         match message {
-            DiskWatchMessage::Tick => state.tick(myself),
+            DiskWatchMessage::Tick => self.tick(myself),
             DiskWatchMessage::Checked(seen) => {
-                state.checking = false;
+                self.checking = false;
                 match seen {
-                    Ok((free, total)) => state.on_checked(myself, free, total),
+                    Ok((free, total)) => self.on_checked(myself, free, total),
                     Err(error) => tracing::warn!(%error, "cannot determine disk usage"),
                 }
             }
@@ -85,7 +76,7 @@ impl Actor for DiskWatch {
     }
 }
 
-impl DiskWatchState {
+impl DiskWatch {
     fn tick(&mut self, myself: &SelfRef<DiskWatchMessage>) {
         let DiskWatchArguments { node_state, tree, .. } = &self.arguments;
         let before = node_state.health().fitness();

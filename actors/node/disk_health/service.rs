@@ -18,5 +18,5 @@ pub fn service(context: &NodeContext, disk: BallastedDisk) -> NodeService {
     };
     let address = context.tree.register("disk", Some(ROOT));
     NodeService::new("disk")
-        .child(ChildSpec::new(&address, context.env.knobs.isolated, move || (DiskWatch, arguments.clone())))
+        .child(ChildSpec::new::<DiskWatch>(&address, context.env.knobs.isolated, move || arguments.clone()))
 }

@@ -45,10 +45,6 @@ pub struct UnclaimedRequest {
 const TIME_UNKNOWN: &str =
     "a timestamp is ahead of this node's clock, which it cannot check without a majority; retry the whole request";
 
-/// The actor that sends the records of ingest requests to their shard leaders.
-#[derive(Debug)]
-pub struct Ingester;
-
 pub struct IngesterArguments {
     /// The node's configuration, for the retention age and the stream limit of tenants without their own.
     pub config: watch::Receiver<Arc<Config>>,
@@ -60,7 +56,8 @@ pub struct IngesterArguments {
     pub metrics: Arc<IngestMetrics>,
 }
 
-pub struct IngesterState {
+/// The actor that sends the records of ingest requests to their shard leaders.
+pub struct Ingester {
     myself: SelfRef<IngesterMessage>,
     arguments: IngesterArguments,
     dispatch: IngestDispatcher,
@@ -91,31 +88,21 @@ impl DispatchClusterView for NodeState {
 impl Actor for Ingester {
     type Message = IngesterMessage;
     type Arguments = IngesterArguments;
-    type State = IngesterState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<IngesterMessage>,
-        arguments: IngesterArguments,
-    ) -> Result<IngesterState, ActorError> {
+    async fn pre_start(myself: &SelfRef<IngesterMessage>, arguments: IngesterArguments) -> Result<Self, ActorError> {
         let knobs = &arguments.env.knobs;
         let dispatch = IngestDispatcher::new(knobs.entry_bytes_max, knobs.entries_in_flight_max);
         let (replies, unclaimed) = Default::default();
-        Ok(IngesterState { myself: myself.clone(), arguments, dispatch, replies, unclaimed, ticking: false })
+        Ok(Self { myself: myself.clone(), arguments, dispatch, replies, unclaimed, ticking: false })
     }
 
-    async fn handle(
-        &self,
-        _: &SelfRef<IngesterMessage>,
-        message: IngesterMessage,
-        state: &mut IngesterState,
-    ) -> Result<(), ActorError> {
-        state.receive(message);
+    async fn handle(&mut self, _: &SelfRef<IngesterMessage>, message: IngesterMessage) -> Result<(), ActorError> {
+        self.receive(message);
         Ok(())
     }
 }
 
-impl IngesterState {
+impl Ingester {
     fn receive(&mut self, message: IngesterMessage) {
         match message {
             IngesterMessage::Submit { submission, reply } => self.submit(submission, reply),

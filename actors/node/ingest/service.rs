@@ -41,15 +41,12 @@ fn ingester(context: &NodeContext, address: &ActorAddress<IngesterMessage>) -> C
         ShardRouting::Random => ShardRoutingStrategy::Random,
     };
     let context = context.clone();
-    ChildSpec::new(address, context.env.knobs.isolated, move || {
-        let arguments = IngesterArguments {
-            config: context.config.subscribe(),
-            strategy,
-            node_state: context.state.clone(),
-            links: context.links.clone(),
-            env: context.env.clone(),
-            metrics: context.metrics.of(),
-        };
-        (Ingester, arguments)
+    ChildSpec::new::<Ingester>(address, context.env.knobs.isolated, move || IngesterArguments {
+        config: context.config.subscribe(),
+        strategy,
+        node_state: context.state.clone(),
+        links: context.links.clone(),
+        env: context.env.clone(),
+        metrics: context.metrics.of(),
     })
 }

@@ -172,19 +172,19 @@ async fn accept_kafka(socket: Arc<TcpListener>, port: KafkaPort, arguments: Arc<
 
 /// The actor that serves one port for syslog, GELF, JSON lines, Fluent forward or Kafka.
 #[derive(Debug)]
-pub struct PortListener;
+pub struct PortListener {
+    /// Dropping this sender stops the task that serves the socket.
+    stop_sender: Option<oneshot::Sender<()>>,
+}
 
 impl Actor for PortListener {
     type Message = NoMessage;
     type Arguments = (BoundPort, HttpArguments, KafkaHandle);
-    /// Dropping this sender stops the task that serves the socket.
-    type State = Option<oneshot::Sender<()>>;
 
     async fn pre_start(
-        &self,
         myself: &SelfRef<NoMessage>,
         (port, server, kafka): Self::Arguments,
-    ) -> Result<Self::State, ActorError> {
+    ) -> Result<Self, ActorError> {
         myself.detail("address", port.settings.address);
         let ((stop_sender, stop_receiver), threads) = (oneshot::channel(), server.listening.threads.clone());
         match port.socket.clone() {
@@ -217,17 +217,17 @@ impl Actor for PortListener {
                 })
             }
         };
-        Ok(Some(stop_sender))
+        Ok(Self { stop_sender: Some(stop_sender) })
     }
 
-    async fn post_stop(&self, _: &SelfRef<NoMessage>, stop_sender: &mut Self::State) -> Result<(), ActorError> {
+    async fn post_stop(&mut self, _: &SelfRef<NoMessage>) -> Result<(), ActorError> {
         // Stop the socket task now, because the actor's state is dropped only later, by its supervisor. At shutdown, the HTTP listener
         // waits for the tasks of all listeners.
-        *stop_sender = None;
+        self.stop_sender = None;
         Ok(())
     }
 
-    async fn handle(&self, _: &SelfRef<NoMessage>, message: NoMessage, _: &mut Self::State) -> Result<(), ActorError> {
+    async fn handle(&mut self, _: &SelfRef<NoMessage>, message: NoMessage) -> Result<(), ActorError> {
         match message {}
     }
 }

@@ -40,11 +40,11 @@ fn listeners(kafka: &KafkaHandle, http: &HttpArguments) -> Vec<ChildSpec> {
     let context = &kafka.context;
     // The HTTP listener starts first so that it stops last: it waits for the connections of all listeners to close.
     let (address, arguments) = (context.tree.register("listeners/http", Some(SUPERVISOR)), http.clone());
-    let mut specs = vec![ChildSpec::new(&address, RestartPolicy::VITAL, move || (HttpListener, arguments.clone()))];
+    let mut specs = vec![ChildSpec::new::<HttpListener>(&address, RestartPolicy::VITAL, move || arguments.clone())];
     for (number, port) in (1..).zip(&http.listening.ports).filter(|(_, port)| port.http().is_none()) {
         let address = context.tree.register(&format!("listeners/{}-{number}", port.protocol()), Some(SUPERVISOR));
         let arguments = (port.clone(), http.clone(), kafka.clone());
-        specs.push(ChildSpec::new(&address, context.env.knobs.isolated, move || (PortListener, arguments.clone())));
+        specs.push(ChildSpec::new::<PortListener>(&address, context.env.knobs.isolated, move || arguments.clone()));
     }
     specs
 }

@@ -76,10 +76,6 @@ pub enum MetadataMessage {
     Tick,
 }
 
-/// Forms the cluster and supervises the metadata group's replica.
-#[derive(Debug)]
-pub struct MetadataSupervisor;
-
 #[derive(Clone, Debug)]
 pub struct MetadataArguments {
     pub context: NodeContext,
@@ -89,8 +85,9 @@ pub struct MetadataArguments {
     pub greeting: watch::Sender<Arc<HandshakeState>>,
 }
 
+/// Forms the cluster and supervises the metadata group's replica.
 #[derive(Debug)]
-pub struct MetadataState {
+pub struct MetadataSupervisor {
     /// The cluster version that the new cluster should start at, if this node proposed the command that forms it.
     initial_version: ClusterVersion,
     /// The number of ticks spent waiting for the founding nodes to report the newest cluster version they support.
@@ -120,13 +117,8 @@ enum FormationPhase {
 impl Actor for MetadataSupervisor {
     type Message = MetadataMessage;
     type Arguments = MetadataArguments;
-    type State = MetadataState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<MetadataMessage>,
-        arguments: MetadataArguments,
-    ) -> Result<MetadataState, ActorError> {
+    async fn pre_start(myself: &SelfRef<MetadataMessage>, arguments: MetadataArguments) -> Result<Self, ActorError> {
         let (identity, generations) = {
             let mut registry = arguments.registry.lock();
             let stored = StoredIdentity::read(&mut registry)?.ok_or("the registry contains no node identity")?;
@@ -142,7 +134,7 @@ impl Actor for MetadataSupervisor {
         let mut duplicate = arguments.context.links.subscribe_duplicate_process();
         duplicate.mark_changed();
         myself.cast_on_change(duplicate, || MetadataMessage::DuplicateProcess);
-        let mut state = MetadataState {
+        let mut state = Self {
             initial_version: ClusterVersion::FIRST,
             version_wait_ticks: 0,
             myself: myself.clone(),
@@ -159,63 +151,58 @@ impl Actor for MetadataSupervisor {
         Ok(state)
     }
 
-    async fn handle(
-        &self,
-        _: &SelfRef<MetadataMessage>,
-        message: MetadataMessage,
-        state: &mut MetadataState,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, _: &SelfRef<MetadataMessage>, message: MetadataMessage) -> Result<(), ActorError> {
         match message {
             MetadataMessage::PeerHello(hello) => {
                 // Use the handshake even if the peer is rejected: it may show that this node has the wrong data directory.
-                let _ = state.formation.on_hello(hello);
-                state.decide();
-                state.maintain_generations();
+                let _ = self.formation.on_hello(hello);
+                self.decide();
+                self.maintain_generations();
             }
-            MetadataMessage::PeerDisconnected(peer) => state.formation.on_disconnect(peer),
+            MetadataMessage::PeerDisconnected(peer) => self.formation.on_disconnect(peer),
             MetadataMessage::ClusterChanged => {
-                let membership = state.arguments.context.state.cluster().borrow().membership();
+                let membership = self.arguments.context.state.cluster().borrow().membership();
                 if let Some(membership) = membership {
-                    state.formation.update_membership(membership);
-                    state.decide();
+                    self.formation.update_membership(membership);
+                    self.decide();
                 }
             }
             MetadataMessage::FormationPersisted(outcome) => {
                 let belonging = outcome.map_err(|error| format!("cannot persist the cluster formation: {error}"))?;
-                state.formation.on_persisted(belonging);
-                state.phase = FormationPhase::Waiting(None);
-                state.decide();
+                self.formation.on_persisted(belonging);
+                self.phase = FormationPhase::Waiting(None);
+                self.decide();
             }
-            MetadataMessage::GenerationsPersisted(outcome) => state.on_generations_persisted(outcome),
+            MetadataMessage::GenerationsPersisted(outcome) => self.on_generations_persisted(outcome),
             MetadataMessage::QuarantinePersisted(outcome) => {
                 let (end, why) = match outcome {
                     Ok(why) => (ExitReason::StaleDataDir, why),
                     Err(error) => (ExitReason::Wal, error.to_string()),
                 };
-                state.arguments.context.env.halt.halt(end, &why);
+                self.arguments.context.env.halt.halt(end, &why);
             }
             MetadataMessage::DuplicateProcess => {
-                let duplicate = state.arguments.context.links.subscribe_duplicate_process().borrow().clone();
+                let duplicate = self.arguments.context.links.subscribe_duplicate_process().borrow().clone();
                 if let Some((address, data_dir)) = duplicate {
-                    state.formation.on_duplicate_process(address, data_dir);
-                    state.decide();
+                    self.formation.on_duplicate_process(address, data_dir);
+                    self.decide();
                 }
             }
             MetadataMessage::Tick => {
-                state.tick();
-                state.confirmer.tick(&state.myself, &state.arguments.context);
-                state.maintain_generations();
+                self.tick();
+                self.confirmer.tick(&self.myself, &self.arguments.context);
+                self.maintain_generations();
             }
         }
         Ok(())
     }
 
-    fn children<'s>(&self, state: &'s mut MetadataState) -> Option<&'s mut SupervisedChildren> {
-        Some(&mut state.children)
+    fn children(&mut self) -> Option<&mut SupervisedChildren> {
+        Some(&mut self.children)
     }
 }
 
-impl MetadataState {
+impl MetadataSupervisor {
     fn decide(&mut self) {
         let unchanged = self.formation.membership().is_some_and(|membership| membership.nodes == self.published);
         match &self.phase {

@@ -39,7 +39,7 @@ impl MetadataHandle {
 pub fn service(context: &NodeContext, handle: &MetadataHandle, registry: SharedRegistry) -> NodeService {
     let arguments = MetadataArguments { context: context.clone(), registry, greeting: handle.greeting.clone() };
     NodeService::new("metadata")
-        .child(ChildSpec::new(&handle.address, RestartPolicy::VITAL, move || (MetadataSupervisor, arguments.clone())))
+        .child(ChildSpec::new::<MetadataSupervisor>(&handle.address, RestartPolicy::VITAL, move || arguments.clone()))
         .routes(nodes::routes(context.clone(), handle.greeting()))
         .routes(cluster::routes(context.clone()))
         .routes(crate::security::routes::routes(context.clone()))

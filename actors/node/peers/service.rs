@@ -19,15 +19,12 @@ pub fn service(context: &NodeContext, transport: Option<Transport>, metadata: &M
     NodeService::new(SUPERVISOR).child_with_peer_methods(move |methods| {
         let inbound: Arc<dyn PeerTrafficHandler> =
             Arc::new(PeerHandler::new(context.clone(), metadata.address.clone(), metadata.greeting(), methods.clone()));
-        ChildSpec::new(&address, RestartPolicy::VITAL, move || {
-            let arguments = LinksArguments {
-                links: context.links.clone(),
-                env: context.env.clone(),
-                inbound: Arc::clone(&inbound),
-                cluster: context.state.cluster().subscribe(),
-                transport: transport.iter().flat_map(Transport::specs).collect(),
-            };
-            (LinksActor, arguments)
+        ChildSpec::new::<LinksActor>(&address, RestartPolicy::VITAL, move || LinksArguments {
+            links: context.links.clone(),
+            env: context.env.clone(),
+            inbound: Arc::clone(&inbound),
+            cluster: context.state.cluster().subscribe(),
+            transport: transport.iter().flat_map(Transport::specs).collect(),
         })
     })
 }

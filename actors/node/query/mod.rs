@@ -200,12 +200,12 @@ impl QueryAdmission {
     pub fn supervisor(&self, context: &NodeContext) -> ChildSpec {
         let address = context.tree.register::<SupervisorMessage>(SUPERVISOR, Some(crate::runtime::supervision::ROOT));
         let admission = self.clone();
-        ChildSpec::new(&address, RestartPolicy::VITAL, move || {
+        ChildSpec::new::<SupervisorActor>(&address, RestartPolicy::VITAL, move || {
             let spec = |querier: &ActorAddress<QuerierMessage>| {
                 let readers = admission.readers.clone();
-                ChildSpec::new(querier, readers.context().env.knobs.isolated, move || (Querier, readers.clone()))
+                ChildSpec::new::<Querier>(querier, readers.context().env.knobs.isolated, move || readers.clone())
             };
-            (SupervisorActor, admission.queriers.iter().map(spec).collect())
+            admission.queriers.iter().map(spec).collect()
         })
     }
 

@@ -69,10 +69,7 @@ pub(super) struct GatheredResults {
 }
 
 /// The actor that sends a query to all shards and gathers their results.
-#[derive(Debug)]
-pub(super) struct Querier;
-
-pub(super) struct QuerierState {
+pub(super) struct Querier {
     myself: SelfRef<QuerierMessage>,
     readers: ShardReaderFactory,
     queries: BTreeMap<u64, RunningQuery>,
@@ -95,36 +92,26 @@ struct RunningQuery {
 impl Actor for Querier {
     type Message = QuerierMessage;
     type Arguments = ShardReaderFactory;
-    type State = QuerierState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<QuerierMessage>,
-        readers: ShardReaderFactory,
-    ) -> Result<QuerierState, ActorError> {
-        Ok(QuerierState { myself: myself.clone(), readers, queries: BTreeMap::new() })
+    async fn pre_start(myself: &SelfRef<QuerierMessage>, readers: ShardReaderFactory) -> Result<Self, ActorError> {
+        Ok(Self { myself: myself.clone(), readers, queries: BTreeMap::new() })
     }
 
-    async fn handle(
-        &self,
-        _: &SelfRef<QuerierMessage>,
-        message: QuerierMessage,
-        state: &mut QuerierState,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, _: &SelfRef<QuerierMessage>, message: QuerierMessage) -> Result<(), ActorError> {
         match message {
-            QuerierMessage::Run { ticket, ask } => state.start(ticket, ask),
-            QuerierMessage::Cancel { ticket } => state.cancel(ticket),
+            QuerierMessage::Run { ticket, ask } => self.start(ticket, ask),
+            QuerierMessage::Cancel { ticket } => self.cancel(ticket),
             QuerierMessage::ShardReadCompleted { ticket, read, outcome } => {
-                state.on_read_completed(ticket, read, outcome)
+                self.on_read_completed(ticket, read, outcome)
             }
-            QuerierMessage::Tick { ticket } => state.on_tick(ticket),
-            QuerierMessage::Expired { ticket } => state.fail(ticket, QueryError::Deadline),
+            QuerierMessage::Tick { ticket } => self.on_tick(ticket),
+            QuerierMessage::Expired { ticket } => self.fail(ticket, QueryError::Deadline),
         }
         Ok(())
     }
 }
 
-impl QuerierState {
+impl Querier {
     fn start(&mut self, ticket: u64, ask: QueryJob) {
         let QueryJob { request: question, deadline, queued, cost, reply } = ask;
         let mut gather = self.readers.gather(question.query.clone(), &question.scope).with_explain(question.explain);

@@ -51,24 +51,19 @@ const NODE: NodeId = NodeId(1);
 type SharedShard = Arc<Mutex<Shard>>;
 
 /// A fake replica that serves reads from a shard that the test writes to.
-struct FakeReplica;
+struct FakeReplica((ShardId, NodeContext, SharedShard));
 
 impl Actor for FakeReplica {
     type Message = ReplicaMessage;
     type Arguments = (ShardId, NodeContext, SharedShard);
-    type State = (ShardId, NodeContext, SharedShard);
 
-    async fn pre_start(&self, _: &SelfRef<ReplicaMessage>, held: Self::Arguments) -> Result<Self::State, ActorError> {
-        Ok(held)
+    async fn pre_start(_: &SelfRef<ReplicaMessage>, held: Self::Arguments) -> Result<Self, ActorError> {
+        Ok(Self(held))
     }
 
-    async fn handle(
-        &self,
-        _: &SelfRef<ReplicaMessage>,
-        message: ReplicaMessage,
-        (id, context, held): &mut Self::State,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, _: &SelfRef<ReplicaMessage>, message: ReplicaMessage) -> Result<(), ActorError> {
         let ReplicaMessage::Read { linearizable, reply } = message else { return Ok(()) };
+        let (id, context, held) = &self.0;
         let shard = held.lock().unwrap_or_else(PoisonError::into_inner);
         let (first, end) = (shard.first_offset(), shard.next_offset());
         let view = ShardView {
@@ -136,13 +131,14 @@ impl TestNode {
         for (id, shard) in (0..).map(ShardId).zip(&held) {
             let (address, context, shard) =
                 (context.state.shards().replica(id).unwrap(), context.clone(), shard.clone());
-            specs.push(ChildSpec::new(&address, RestartPolicy::ISOLATED, move || {
-                (FakeReplica, (id, context.clone(), shard.clone()))
+            specs.push(ChildSpec::new::<FakeReplica>(&address, RestartPolicy::ISOLATED, move || {
+                (id, context.clone(), shard.clone())
             }));
         }
-        let root = spawn_root(&context.tree.register(crate::runtime::supervision::ROOT, None), SupervisorActor, specs)
-            .await
-            .unwrap();
+        let root =
+            spawn_root::<SupervisorActor>(&context.tree.register(crate::runtime::supervision::ROOT, None), specs)
+                .await
+                .unwrap();
         let node = Self { admission, context, shards: held, entries: 0, _root: root };
         (0..shards).for_each(|id| node.set_leader(id, Some(NODE)));
         node

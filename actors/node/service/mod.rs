@@ -62,7 +62,7 @@ impl NodeService {
         children: impl Fn() -> Vec<ChildSpec> + Send + Sync + 'static,
     ) -> Self {
         let address = context.tree.register::<SupervisorMessage>(self.name, Some(ROOT));
-        self.child(ChildSpec::new(&address, RestartPolicy::VITAL, move || (SupervisorActor, children())))
+        self.child(ChildSpec::new::<SupervisorActor>(&address, RestartPolicy::VITAL, children))
     }
 
     /// Adds HTTP routes. Each route declares the access that it requires.

@@ -60,30 +60,20 @@ impl MetricSet for CountingActorMetrics {
 }
 
 /// A test actor that counts its messages, and replies to each with the count.
-struct CountingActor;
+struct CountingActor(Arc<CountingActorMetrics>);
 
 type CountRequest = oneshot::Sender<u64>;
 
 impl Actor for CountingActor {
     type Message = CountRequest;
     type Arguments = Arc<CountingActorMetrics>;
-    type State = Arc<CountingActorMetrics>;
 
-    async fn pre_start(
-        &self,
-        _: &SelfRef<CountRequest>,
-        metrics: Arc<CountingActorMetrics>,
-    ) -> Result<Self::State, ActorError> {
-        Ok(metrics)
+    async fn pre_start(_: &SelfRef<CountRequest>, metrics: Arc<CountingActorMetrics>) -> Result<Self, ActorError> {
+        Ok(Self(metrics))
     }
 
-    async fn handle(
-        &self,
-        _: &SelfRef<CountRequest>,
-        reply: CountRequest,
-        metrics: &mut Self::State,
-    ) -> Result<(), ActorError> {
-        let _ = reply.send(metrics.0.inc() + 1);
+    async fn handle(&mut self, _: &SelfRef<CountRequest>, reply: CountRequest) -> Result<(), ActorError> {
+        let _ = reply.send(self.0.0.inc() + 1);
         Ok(())
     }
 }
@@ -101,7 +91,7 @@ fn counting_service(
     peer_methods: oneshot::Sender<PeerMethods>,
 ) -> NodeService {
     let (address, metrics) = (context.tree.register("bell", Some(ROOT)), context.metrics.of::<CountingActorMetrics>());
-    let spec = ChildSpec::new(&address, RestartPolicy::ISOLATED, move || (CountingActor, Arc::clone(&metrics)));
+    let spec = ChildSpec::new::<CountingActor>(&address, RestartPolicy::ISOLATED, move || Arc::clone(&metrics));
     let handler =
         |bell: ActorAddress<CountRequest>, _: Request| async move { request_count(&bell).await.unwrap().to_string() };
     NodeService::new("bell")

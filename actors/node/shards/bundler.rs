@@ -38,9 +38,6 @@ pub enum BundlerMessage {
     PassEnded { unsaved: Vec<BundleMeta>, failed: bool },
 }
 
-#[derive(Debug)]
-pub struct Bundler;
-
 #[derive(Clone, Debug)]
 pub struct BundlerArguments {
     shard: ShardId,
@@ -49,7 +46,7 @@ pub struct BundlerArguments {
 }
 
 #[derive(Debug)]
-pub struct BundlerState {
+pub struct Bundler {
     arguments: BundlerArguments,
     /// The running pass, or the timer for the next one after a failure.
     task: Option<AbortOnDrop>,
@@ -61,7 +58,7 @@ pub struct BundlerState {
 /// Returns the specification of the supervised actor that bundles a shard's segments.
 pub fn bundler_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQueue) -> ChildSpec {
     let arguments = BundlerArguments { shard, dir: dir.clone(), context: context.clone() };
-    ChildSpec::new(&bundler_address(context, shard), context.env.knobs.isolated, move || (Bundler, arguments.clone()))
+    ChildSpec::new::<Bundler>(&bundler_address(context, shard), context.env.knobs.isolated, move || arguments.clone())
 }
 
 /// Returns the address of the actor that bundles a shard's segments.
@@ -72,39 +69,29 @@ pub fn bundler_address(context: &NodeContext, shard: ShardId) -> ActorAddress<Bu
 impl Actor for Bundler {
     type Message = BundlerMessage;
     type Arguments = BundlerArguments;
-    type State = BundlerState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<BundlerMessage>,
-        arguments: BundlerArguments,
-    ) -> Result<BundlerState, ActorError> {
-        let mut state = BundlerState { arguments, task: None, is_check_due: true, unsaved: Vec::new() };
+    async fn pre_start(myself: &SelfRef<BundlerMessage>, arguments: BundlerArguments) -> Result<Self, ActorError> {
+        let mut state = Self { arguments, task: None, is_check_due: true, unsaved: Vec::new() };
         state.start_pass_if_due(myself);
         Ok(state)
     }
 
-    async fn handle(
-        &self,
-        myself: &SelfRef<BundlerMessage>,
-        message: BundlerMessage,
-        state: &mut BundlerState,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, myself: &SelfRef<BundlerMessage>, message: BundlerMessage) -> Result<(), ActorError> {
         match message {
-            BundlerMessage::Check => state.is_check_due = true,
-            BundlerMessage::Retry => (state.task, state.is_check_due) = (None, true),
+            BundlerMessage::Check => self.is_check_due = true,
+            BundlerMessage::Retry => (self.task, self.is_check_due) = (None, true),
             BundlerMessage::PassEnded { unsaved, failed } => {
                 let retry = || AbortOnDrop(myself.cast_after(limits::BUNDLE_RETRY, BundlerMessage::Retry));
-                state.task = (failed || !unsaved.is_empty()).then(retry);
-                state.unsaved = unsaved;
+                self.task = (failed || !unsaved.is_empty()).then(retry);
+                self.unsaved = unsaved;
             }
         }
-        state.start_pass_if_due(myself);
+        self.start_pass_if_due(myself);
         Ok(())
     }
 }
 
-impl BundlerState {
+impl Bundler {
     fn start_pass_if_due(&mut self, myself: &SelfRef<BundlerMessage>) {
         // A snapshot that lists a bundle has a format that older builds cannot read.
         let is_allowed = self.arguments.context.state.cluster().version() >= ClusterVersion::SCALING;

@@ -47,7 +47,7 @@ use crate::runtime::supervision::{
 use crate::shards::local_replicas::{LocalReplicaState, PersistedReplicaList};
 use crate::shards::replica::{ReplicaActor, ReplicaArguments};
 use crate::shards::scrubber::{scrubber_address, scrubber_spec};
-use crate::shards::sealer::{Sealer, SealerArguments};
+use crate::shards::sealer::Sealer;
 use crate::shards::snapshotter::{Snapshotter, SnapshotterArguments};
 use crate::shards::transfer::fetcher::fetcher_spec;
 use crate::shards::wal_writer::WalWriterMessage;
@@ -65,10 +65,6 @@ pub enum ShardsMessage {
     FilesDeleted(ShardId, Result<bool, ActorError>),
 }
 
-/// The actor that starts, stops and supervises the shard replicas of a node.
-#[derive(Debug)]
-pub struct ShardsSupervisor;
-
 #[derive(Clone, Debug)]
 pub struct ShardsArguments {
     pub context: NodeContext,
@@ -78,8 +74,9 @@ pub struct ShardsArguments {
     pub write_lock: GroupDirQueue,
 }
 
+/// The actor that starts, stops and supervises the shard replicas of a node.
 #[derive(Debug)]
-pub struct ShardsState {
+pub struct ShardsSupervisor {
     myself: SelfRef<ShardsMessage>,
     context: NodeContext,
     registry: SharedRegistry,
@@ -125,13 +122,8 @@ const CHECK_INTERVAL_TICKS: u64 = 2;
 impl Actor for ShardsSupervisor {
     type Message = ShardsMessage;
     type Arguments = ShardsArguments;
-    type State = ShardsState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<ShardsMessage>,
-        arguments: ShardsArguments,
-    ) -> Result<ShardsState, ActorError> {
+    async fn pre_start(myself: &SelfRef<ShardsMessage>, arguments: ShardsArguments) -> Result<Self, ActorError> {
         let ShardsArguments { context, registry, write_lock } = arguments;
         let local_replicas = PersistedReplicaList::read(&mut registry.lock())?;
         // The previous incarnation may have stopped before it learned that its last write succeeded.
@@ -145,52 +137,37 @@ impl Actor for ShardsSupervisor {
             .map(|(shard, replica)| (shard, RunningReplica::new(replica, ReplicaRunPhase::Stopping)))
             .collect();
         let (children, myself) = (SupervisedChildren::new(myself), myself.clone());
-        Ok(ShardsState {
-            myself,
-            context,
-            registry,
-            write_lock,
-            children,
-            local_replicas,
-            saving: false,
-            replicas,
-            ticks: 0,
-        })
+        Ok(Self { myself, context, registry, write_lock, children, local_replicas, saving: false, replicas, ticks: 0 })
     }
 
-    async fn handle(
-        &self,
-        _: &SelfRef<ShardsMessage>,
-        message: ShardsMessage,
-        state: &mut ShardsState,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, _: &SelfRef<ShardsMessage>, message: ShardsMessage) -> Result<(), ActorError> {
         match message {
             ShardsMessage::ClusterChanged => {
-                state.notify_replicas();
-                state.reconcile()
+                self.notify_replicas();
+                self.reconcile()
             }
-            ShardsMessage::Tick => state.tick(),
+            ShardsMessage::Tick => self.tick(),
             ShardsMessage::Saved(outcome) => {
-                state.saved(outcome);
-                state.reconcile()
+                self.saved(outcome);
+                self.reconcile()
             }
             ShardsMessage::RetrySave => {
-                state.saving = false;
-                state.reconcile()
+                self.saving = false;
+                self.reconcile()
             }
             ShardsMessage::FilesDeleted(shard, outcome) => {
-                state.files_deleted(shard, outcome);
-                state.reconcile()
+                self.files_deleted(shard, outcome);
+                self.reconcile()
             }
         }
     }
 
-    fn children<'s>(&self, state: &'s mut ShardsState) -> Option<&'s mut SupervisedChildren> {
-        Some(&mut state.children)
+    fn children(&mut self) -> Option<&mut SupervisedChildren> {
+        Some(&mut self.children)
     }
 }
 
-impl ShardsState {
+impl ShardsSupervisor {
     /// Notifies the replicas that their peers may have moved.
     fn notify_replicas(&self) {
         for shard in self.replicas.keys().copied().chain([ShardId::METADATA]) {
@@ -424,7 +401,7 @@ fn shard_spec(context: &NodeContext, group: ReplicaStartConfig) -> ChildSpec {
     let shard = group.shard;
     let address = context.tree.register::<SupervisorMessage>(&shard.to_string(), Some("shards"));
     let (context, dir) = (context.clone(), context.group_dirs.of(shard));
-    ChildSpec::new(&address, context.env.knobs.isolated, move || {
+    ChildSpec::new::<SupervisorActor>(&address, context.env.knobs.isolated, move || {
         let dir = &dir;
         let specs = vec![
             replica_spec(&context, group.clone(), dir),
@@ -434,25 +411,22 @@ fn shard_spec(context: &NodeContext, group: ReplicaStartConfig) -> ChildSpec {
             scrubber_spec(&context, shard, dir),
             bundler::bundler_spec(&context, shard, dir),
         ];
-        (SupervisorActor, specs)
+        specs
     })
 }
 
 fn sealer_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQueue) -> ChildSpec {
     let address = context.tree.register(&format!("{shard}/sealer"), Some(&shard.to_string()));
     let (context, dir) = (context.clone(), dir.clone());
-    ChildSpec::new(&address, context.env.knobs.isolated, move || {
+    ChildSpec::new::<Sealer>(&address, context.env.knobs.isolated, move || {
         let replica = context.state.shards().replica(shard).expect("every assigned shard has a replica address");
-        (
-            Sealer,
-            SealerArguments {
-                shard,
-                replica,
-                scrubber: scrubber_address(&context, shard),
-                dir: dir.clone(),
-                context: context.clone(),
-            },
-        )
+        Sealer {
+            shard,
+            replica,
+            scrubber: scrubber_address(&context, shard),
+            dir: dir.clone(),
+            context: context.clone(),
+        }
     })
 }
 
@@ -460,9 +434,9 @@ fn sealer_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQueue) -> Ch
 pub fn snapshotter_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQueue) -> ChildSpec {
     let address = context.tree.register(&format!("{shard}/snapshotter"), Some(&shard.to_string()));
     let (context, dir) = (context.clone(), dir.clone());
-    ChildSpec::new(&address, context.env.knobs.isolated, move || {
+    ChildSpec::new::<Snapshotter>(&address, context.env.knobs.isolated, move || {
         let replica = context.state.shards().replica(shard).expect("every assigned shard has a replica address");
-        (Snapshotter, SnapshotterArguments { replica, dir: dir.clone(), context: context.clone() })
+        SnapshotterArguments { replica, dir: dir.clone(), context: context.clone() }
     })
 }
 
@@ -485,11 +459,11 @@ pub fn replica_spec(context: &NodeContext, group: ReplicaStartConfig, dir: &Grou
     let shard = group.shard;
     let address = context.state.shards().replica(shard).expect("every assigned shard has a replica address");
     let (context, dir) = (context.clone(), dir.clone());
-    ChildSpec::new(&address, context.env.knobs.isolated, move || {
+    ChildSpec::new::<ReplicaActor>(&address, context.env.knobs.isolated, move || {
         let parent = shard.to_string();
         let sealer =
             (shard != ShardId::METADATA).then(|| context.tree.register(&format!("{shard}/sealer"), Some(&parent)));
-        let arguments = ReplicaArguments {
+        ReplicaArguments {
             group: group.clone(),
             settings: ReplicaSettings::new(&context),
             dir: dir.clone(),
@@ -505,7 +479,6 @@ pub fn replica_spec(context: &NodeContext, group: ReplicaStartConfig, dir: &Grou
             env: context.env.clone(),
             metrics: context.metrics.of(),
             transfers: context.transfers.clone(),
-        };
-        (ReplicaActor, arguments)
+        }
     })
 }

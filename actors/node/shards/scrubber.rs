@@ -75,9 +75,6 @@ pub enum FileCheckResult {
     NewSnapshotRequested,
 }
 
-#[derive(Debug)]
-pub struct Scrubber;
-
 #[derive(Clone, Debug)]
 pub struct ScrubberArguments {
     pub shard: ShardId,
@@ -86,7 +83,7 @@ pub struct ScrubberArguments {
 }
 
 #[derive(Debug)]
-pub struct ScrubberState {
+pub struct Scrubber {
     worker: ScrubWorker,
     round: Option<AbortOnDrop>,
     check: Option<AbortOnDrop>,
@@ -102,7 +99,7 @@ pub struct ScrubberState {
 /// Returns the specification of the supervised actor that finds and repairs a Raft group's damaged files.
 pub fn scrubber_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQueue) -> ChildSpec {
     let arguments = ScrubberArguments { shard, dir: dir.clone(), context: context.clone() };
-    ChildSpec::new(&scrubber_address(context, shard), context.env.knobs.isolated, move || (Scrubber, arguments.clone()))
+    ChildSpec::new::<Scrubber>(&scrubber_address(context, shard), context.env.knobs.isolated, move || arguments.clone())
 }
 
 /// Returns the address of the actor that finds and repairs a Raft group's damaged files.
@@ -113,15 +110,10 @@ pub fn scrubber_address(context: &NodeContext, shard: ShardId) -> ActorAddress<S
 impl Actor for Scrubber {
     type Message = ScrubberMessage;
     type Arguments = ScrubberArguments;
-    type State = ScrubberState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<ScrubberMessage>,
-        arguments: ScrubberArguments,
-    ) -> Result<ScrubberState, ActorError> {
+    async fn pre_start(myself: &SelfRef<ScrubberMessage>, arguments: ScrubberArguments) -> Result<Self, ActorError> {
         drop(myself.cast_after(limits::SCRUB_FIRST_AFTER, ScrubberMessage::Round));
-        Ok(ScrubberState {
+        Ok(Self {
             worker: ScrubWorker { myself: myself.clone(), arguments },
             round: None,
             check: None,
@@ -132,38 +124,33 @@ impl Actor for Scrubber {
         })
     }
 
-    async fn handle(
-        &self,
-        myself: &SelfRef<ScrubberMessage>,
-        message: ScrubberMessage,
-        state: &mut ScrubberState,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, myself: &SelfRef<ScrubberMessage>, message: ScrubberMessage) -> Result<(), ActorError> {
         match message {
             ScrubberMessage::Round => {
-                let (worker, clear) = (state.worker.clone(), state.check.is_none());
+                let (worker, clear) = (self.worker.clone(), self.check.is_none());
                 let round = async move { ScrubberMessage::RoundEnded(worker.scrub_all_files(clear).await) };
-                state.round = Some(AbortOnDrop(myself.cast_when(round)));
+                self.round = Some(AbortOnDrop(myself.cast_when(round)));
             }
             ScrubberMessage::RoundEnded(outcome) => {
                 match outcome {
                     Ok(bytes) => myself.detail("round", format_args!("verified {bytes} bytes")),
                     Err(why) => {
                         myself.detail("round", format_args!("incomplete: {why}"));
-                        tracing::warn!(shard = %state.shard(), reason = %why, "scrub round could not check all files");
+                        tracing::warn!(shard = %self.shard(), reason = %why, "scrub round could not check all files");
                     }
                 }
                 drop(myself.cast_after(limits::SCRUB_PAUSE, ScrubberMessage::Round));
             }
-            ScrubberMessage::Check(suspect) => state.suspect(suspect),
-            ScrubberMessage::Damaged(damage) => state.damaged(damage),
-            ScrubberMessage::CheckEnded(suspect, outcome) => state.checked(suspect, outcome),
-            ScrubberMessage::Diverges(node, offsets) => state.diverges(node, offsets),
+            ScrubberMessage::Check(suspect) => self.suspect(suspect),
+            ScrubberMessage::Damaged(damage) => self.damaged(damage),
+            ScrubberMessage::CheckEnded(suspect, outcome) => self.checked(suspect, outcome),
+            ScrubberMessage::Diverges(node, offsets) => self.diverges(node, offsets),
         }
         Ok(())
     }
 }
 
-impl ScrubberState {
+impl Scrubber {
     fn shard(&self) -> ShardId {
         self.worker.arguments.shard
     }

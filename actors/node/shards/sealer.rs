@@ -65,11 +65,8 @@ impl SealResultCache {
     }
 }
 
-#[derive(Debug)]
-pub struct Sealer;
-
 #[derive(Clone, Debug)]
-pub struct SealerArguments {
+pub struct Sealer {
     pub shard: ShardId,
     pub replica: ActorAddress<ReplicaMessage>,
     pub scrubber: ActorAddress<ScrubberMessage>,
@@ -79,41 +76,31 @@ pub struct SealerArguments {
 
 impl Actor for Sealer {
     type Message = SealerMessage;
-    type Arguments = SealerArguments;
-    type State = SealerArguments;
+    type Arguments = Self;
 
-    async fn pre_start(
-        &self,
-        _: &SelfRef<SealerMessage>,
-        arguments: SealerArguments,
-    ) -> Result<SealerArguments, ActorError> {
+    async fn pre_start(_: &SelfRef<SealerMessage>, arguments: Self) -> Result<Self, ActorError> {
         // Tell the replica to resend any job that was lost. A replica that is not running yet has none.
         let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Segment));
         let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Compaction));
         Ok(arguments)
     }
 
-    async fn handle(
-        &self,
-        myself: &SelfRef<SealerMessage>,
-        message: SealerMessage,
-        state: &mut SealerArguments,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, myself: &SelfRef<SealerMessage>, message: SealerMessage) -> Result<(), ActorError> {
         match message {
             SealerMessage::Seal(order) => {
                 myself.detail("sealing through", order.work.through());
-                state.seal(order);
+                self.seal(order);
             }
             SealerMessage::Compact(order, segments) => {
                 myself.detail("merging", format_args!("{} segments", segments.len()));
-                state.compact(order, segments);
+                self.compact(order, segments);
             }
         }
         Ok(())
     }
 }
 
-impl SealerArguments {
+impl Sealer {
     fn seal(&self, order: SealerJob) {
         let (offsets, this) = (order.work.head(), self.clone());
         let (fetching, SealerJob { work, done, reply, .. }) = (self.fetch(&order, offsets), order);

@@ -23,7 +23,7 @@ pub fn service(context: &NodeContext, registry: SharedRegistry) -> NodeService {
     let arguments = ShardsArguments { context: context.clone(), registry, write_lock: GroupDirQueue::default() };
     let address = context.tree.register("shards", Some(ROOT));
     NodeService::new("shards")
-        .child(ChildSpec::new(&address, RestartPolicy::VITAL, move || (ShardsSupervisor, arguments.clone())))
+        .child(ChildSpec::new::<ShardsSupervisor>(&address, RestartPolicy::VITAL, move || arguments.clone()))
         .routes(super::routes::routes(context.clone()))
         .peer_method(RpcMethod::Append, context, append)
         .peer_method(RpcMethod::Manifest, context, |context, call| {

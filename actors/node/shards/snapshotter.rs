@@ -81,9 +81,6 @@ impl ObsoleteSegments {
 }
 
 #[derive(Debug)]
-pub struct Snapshotter;
-
-#[derive(Debug)]
 pub struct SnapshotterArguments {
     pub replica: ActorAddress<ReplicaMessage>,
     pub dir: GroupDirQueue,
@@ -91,7 +88,7 @@ pub struct SnapshotterArguments {
 }
 
 #[derive(Debug)]
-pub struct SnapshotterState {
+pub struct Snapshotter {
     arguments: SnapshotterArguments,
     /// The obsolete segments whose deletion is waiting to be retried, and the retry timer.
     retry: Option<(ObsoleteSegments, JoinHandle<()>)>,
@@ -100,25 +97,19 @@ pub struct SnapshotterState {
 impl Actor for Snapshotter {
     type Message = SnapshotterMessage;
     type Arguments = SnapshotterArguments;
-    type State = SnapshotterState;
 
-    async fn pre_start(
-        &self,
-        _: &SelfRef<SnapshotterMessage>,
-        arguments: SnapshotterArguments,
-    ) -> Result<SnapshotterState, ActorError> {
+    async fn pre_start(_: &SelfRef<SnapshotterMessage>, arguments: SnapshotterArguments) -> Result<Self, ActorError> {
         // Tell the replica to resend any job that was lost. A replica that is not running yet has none.
         let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Snapshot));
-        Ok(SnapshotterState { arguments, retry: None })
+        Ok(Self { arguments, retry: None })
     }
 
     async fn handle(
-        &self,
+        &mut self,
         myself: &SelfRef<SnapshotterMessage>,
         message: SnapshotterMessage,
-        state: &mut SnapshotterState,
     ) -> Result<(), ActorError> {
-        let disk = Arc::clone(&state.arguments.context.env.disk);
+        let disk = Arc::clone(&self.arguments.context.env.disk);
         match message {
             SnapshotterMessage::Write { work, manifest, replaced, members, reply } => {
                 myself.detail("snapshot through", work.through());
@@ -133,8 +124,8 @@ impl Actor for Snapshotter {
                     }
                     ReplicaMessage::SnapshotWritten { through, outcome }
                 };
-                state.arguments.dir.run(
-                    &state.arguments.context.env,
+                self.arguments.dir.run(
+                    &self.arguments.context.env,
                     ThreadPoolKind::Snapshot,
                     &reply,
                     "writing a snapshot",
@@ -147,16 +138,16 @@ impl Actor for Snapshotter {
                     SnapshotterMessage::Removed { shard, obsolete, left }
                 };
                 let panicked = SnapshotterMessage::WorkPanicked("removing segments");
-                state.arguments.dir.run_for(&state.arguments.context.env, myself, panicked, removed);
+                self.arguments.dir.run_for(&self.arguments.context.env, myself, panicked, removed);
             }
-            SnapshotterMessage::Removed { shard, obsolete, left } => state.removed(myself, shard, obsolete, left),
+            SnapshotterMessage::Removed { shard, obsolete, left } => self.removed(myself, shard, obsolete, left),
             SnapshotterMessage::WorkPanicked(what) => return Err(format!("{what} panicked on a worker thread").into()),
         }
         Ok(())
     }
 }
 
-impl SnapshotterState {
+impl Snapshotter {
     /// Handles the result of deleting obsolete segments. Schedules a retry if that failed or a peer is still fetching some. All pending
     /// deletions share one timer.
     fn removed(

@@ -253,14 +253,13 @@ mod tests {
     impl Actor for IdleActor {
         type Message = ();
         type Arguments = ();
-        type State = ();
 
-        async fn pre_start(&self, myself: &SelfRef<()>, (): ()) -> Result<(), ActorError> {
+        async fn pre_start(myself: &SelfRef<()>, (): ()) -> Result<Self, ActorError> {
             myself.detail("role", "leader");
-            Ok(())
+            Ok(Self)
         }
 
-        async fn handle(&self, _: &SelfRef<()>, (): (), (): &mut ()) -> Result<(), ActorError> {
+        async fn handle(&mut self, _: &SelfRef<()>, (): ()) -> Result<(), ActorError> {
             Ok(())
         }
     }
@@ -277,7 +276,7 @@ mod tests {
         crate::runtime::supervision::metrics::register(&metrics, &tree);
         let _: ActorAddress<()> = tree.register("shard-1", None);
         let address = tree.register("shard-1/replica", Some("shard-1"));
-        let replica = spawn_root(&address, IdleActor, ()).await.unwrap();
+        let replica = spawn_root::<IdleActor>(&address, ()).await.unwrap();
         while address.record().state() != ActorState::Running {
             tokio::task::yield_now().await;
         }

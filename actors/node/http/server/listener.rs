@@ -28,9 +28,6 @@ pub enum HttpMessage {
     Accepted(TcpStream, ConnectionPermit, PortSettings),
 }
 
-#[derive(Debug)]
-pub struct HttpListener;
-
 /// The bound sockets of a node, and the resources for serving them.
 #[derive(Clone, Debug)]
 pub struct ListenerSockets {
@@ -54,7 +51,7 @@ pub struct HttpArguments {
 }
 
 #[derive(Debug)]
-pub struct HttpState {
+pub struct HttpListener {
     threads: ConnectionRuntimes,
     tls: Option<NodeTlsContext>,
     service: HttpService,
@@ -65,7 +62,7 @@ pub struct HttpState {
     last_warning: Option<Instant>,
 }
 
-impl Drop for HttpState {
+impl Drop for HttpListener {
     fn drop(&mut self) {
         self.accepting.abort();
     }
@@ -74,45 +71,35 @@ impl Drop for HttpState {
 impl Actor for HttpListener {
     type Message = HttpMessage;
     type Arguments = HttpArguments;
-    type State = HttpState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<HttpMessage>,
-        arguments: HttpArguments,
-    ) -> Result<HttpState, ActorError> {
+    async fn pre_start(myself: &SelfRef<HttpMessage>, arguments: HttpArguments) -> Result<Self, ActorError> {
         let HttpArguments { listening: ListenerSockets { socket, ports, threads, tls, .. }, service, slots, closing } =
             arguments;
         let sockets = ports.iter().filter_map(BoundPort::http).chain([(socket, PortSettings::default())]);
         let accepting = join_all(sockets.map(|socket| accept(socket, slots.clone(), myself.clone())));
         let accepting = myself.spawn_on(threads.ingest(), async { drop(accepting.await) });
-        Ok(HttpState { threads, tls, service, slots, closing, accepting, last_warning: None })
+        Ok(Self { threads, tls, service, slots, closing, accepting, last_warning: None })
     }
 
-    async fn post_stop(&self, _: &SelfRef<HttpMessage>, state: &mut HttpState) -> Result<(), ActorError> {
-        state.accepting.abort();
+    async fn post_stop(&mut self, _: &SelfRef<HttpMessage>) -> Result<(), ActorError> {
+        self.accepting.abort();
         // Let current requests finish, up to a timeout.
-        state.slots.wait_until_empty(limits::CLOSE_WAIT).await;
+        self.slots.wait_until_empty(limits::CLOSE_WAIT).await;
         Ok(())
     }
 
     #[expect(clippy::disallowed_methods, reason = "a panic closes only its own connection")]
-    async fn handle(
-        &self,
-        _: &SelfRef<HttpMessage>,
-        message: HttpMessage,
-        state: &mut HttpState,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, _: &SelfRef<HttpMessage>, message: HttpMessage) -> Result<(), ActorError> {
         let HttpMessage::Accepted(stream, accepted, port) = message;
-        let ((client, read_half), closing, tls) = (ClientSocket::new(stream), state.closing.clone(), state.tls.clone());
-        let (senders, others) = (state.threads.ingest(), state.threads.general().clone());
-        if let Some(slot) = state.slots.take() {
-            let (http, taken) = (state.service.for_port(port), connection::ConnectionPermits { accepted, slot });
+        let ((client, read_half), closing, tls) = (ClientSocket::new(stream), self.closing.clone(), self.tls.clone());
+        let (senders, others) = (self.threads.ingest(), self.threads.general().clone());
+        if let Some(slot) = self.slots.take() {
+            let (http, taken) = (self.service.for_port(port), connection::ConnectionPermits { accepted, slot });
             senders.spawn(client.serve(read_half, taken, http, tls, closing, others));
             return Ok(());
         }
-        state.warn_slots_exhausted();
-        let (slot, http) = (state.slots.take_reserved(&client), state.service.for_reserved_slot());
+        self.warn_slots_exhausted();
+        let (slot, http) = (self.slots.take_reserved(&client), self.service.for_reserved_slot());
         others.clone().spawn(async move {
             let Some(slot) = slot.await else { return client.refuse() };
             client.serve(read_half, connection::ConnectionPermits { accepted, slot }, http, tls, closing, others).await;
@@ -121,7 +108,7 @@ impl Actor for HttpListener {
     }
 }
 
-impl HttpState {
+impl HttpListener {
     /// Logs a rate-limited warning that the connection limit is reached.
     fn warn_slots_exhausted(&mut self) {
         if self.last_warning.is_none_or(|last| last.elapsed() >= limits::SLOTS_FULL_LOG_EVERY) {

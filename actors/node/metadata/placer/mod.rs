@@ -90,10 +90,7 @@ pub async fn plan(context: &NodeContext) -> Option<MovePlan> {
 
 /// The actor that assigns shard replicas to nodes, plans replica moves and balances leaders.
 #[derive(Debug)]
-pub struct ReplicaPlacer;
-
-#[derive(Debug)]
-pub struct PlacerState {
+pub struct ReplicaPlacer {
     myself: SelfRef<PlacerMessage>,
     context: NodeContext,
     /// The latest status report of each node and the time it arrived. Empty unless this node leads the metadata group.
@@ -106,15 +103,10 @@ pub struct PlacerState {
 impl Actor for ReplicaPlacer {
     type Message = PlacerMessage;
     type Arguments = NodeContext;
-    type State = PlacerState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<PlacerMessage>,
-        context: NodeContext,
-    ) -> Result<PlacerState, ActorError> {
+    async fn pre_start(myself: &SelfRef<PlacerMessage>, context: NodeContext) -> Result<Self, ActorError> {
         drop(myself.cast_every(limits::PLACER_TICK_MOVING, || PlacerMessage::Tick));
-        Ok(PlacerState {
+        Ok(Self {
             myself: myself.clone(),
             context,
             reports: BTreeMap::new(),
@@ -123,22 +115,17 @@ impl Actor for ReplicaPlacer {
         })
     }
 
-    async fn handle(
-        &self,
-        _: &SelfRef<PlacerMessage>,
-        message: PlacerMessage,
-        state: &mut PlacerState,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, _: &SelfRef<PlacerMessage>, message: PlacerMessage) -> Result<(), ActorError> {
         match message {
-            PlacerMessage::Tick => state.tick(),
-            PlacerMessage::Report(node, report) => state.on_report(node, report),
-            PlacerMessage::GetPlan(reply) => reply.send(state.plan()),
+            PlacerMessage::Tick => self.tick(),
+            PlacerMessage::Report(node, report) => self.on_report(node, report),
+            PlacerMessage::GetPlan(reply) => reply.send(self.plan()),
         }
         Ok(())
     }
 }
 
-impl PlacerState {
+impl ReplicaPlacer {
     fn tick(&mut self) {
         self.ticks = self.ticks.wrapping_add(1);
         if self.ticks.is_multiple_of(FAMILY_BYTES_TICKS) {

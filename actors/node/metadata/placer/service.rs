@@ -10,7 +10,7 @@ use crate::service::NodeService;
 pub fn service(context: &NodeContext) -> NodeService {
     let (address, for_child) = (context.tree.register("placer", Some(ROOT)), context.clone());
     NodeService::new("placer")
-        .child(ChildSpec::new(&address, context.env.knobs.isolated, move || (ReplicaPlacer, for_child.clone())))
+        .child(ChildSpec::new::<ReplicaPlacer>(&address, context.env.knobs.isolated, move || for_child.clone()))
         .peer_method(RpcMethod::Report, context, |context, call| call.answer.send(Ok(NodeReport::of(context).encode())))
         .peer_method(RpcMethod::Plan, &address, |placer, call| {
             // If the placer actor is not running, dropping the message tells the peer that there is no response.

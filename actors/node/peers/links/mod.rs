@@ -316,14 +316,11 @@ impl PeerLinks {
     pub fn specs(&self, env: &Env, inbound: &Arc<dyn PeerTrafficHandler>) -> Vec<ChildSpec> {
         let spec = |(&node, peer): (&NodeId, &PeerHandle)| {
             let (env, inbound, report) = (env.clone(), Arc::clone(inbound), peer.report.clone());
-            ChildSpec::new(&peer.link, env.knobs.isolated, move || {
-                let arguments = PeerLinkArguments {
-                    peer: node,
-                    env: env.clone(),
-                    inbound: Arc::clone(&inbound),
-                    report: report.clone(),
-                };
-                (PeerLinkActor, arguments)
+            ChildSpec::new::<PeerLinkActor>(&peer.link, env.knobs.isolated, move || PeerLinkArguments {
+                peer: node,
+                env: env.clone(),
+                inbound: Arc::clone(&inbound),
+                report: report.clone(),
             })
         };
         self.shared.peer_set.borrow().peers.iter().map(spec).collect()

@@ -74,10 +74,6 @@ pub enum PeerLinkMessage {
     },
 }
 
-/// The actor that runs this node's end of the link to one peer.
-#[derive(Debug)]
-pub struct PeerLinkActor;
-
 pub struct PeerLinkArguments {
     pub peer: NodeId,
     pub env: Env,
@@ -96,8 +92,8 @@ enum FlushSchedule {
     Later,
 }
 
-/// The state of a peer link actor. Lost on restart.
-pub struct PeerLinkState {
+/// The actor that runs this node's end of the link to one peer.
+pub struct PeerLinkActor {
     arguments: PeerLinkArguments,
     link: LinkEndpoint,
     effects: Vec<Effect>,
@@ -119,19 +115,14 @@ pub struct PeerLinkState {
 impl Actor for PeerLinkActor {
     type Message = PeerLinkMessage;
     type Arguments = PeerLinkArguments;
-    type State = PeerLinkState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<PeerLinkMessage>,
-        arguments: PeerLinkArguments,
-    ) -> Result<PeerLinkState, ActorError> {
+    async fn pre_start(myself: &SelfRef<PeerLinkMessage>, arguments: PeerLinkArguments) -> Result<Self, ActorError> {
         let incarnation = LinkIncarnation { boot: arguments.env.boot, incarnation: myself.incarnation().0 };
         let credit = arguments.env.knobs.link_credit_bytes;
         let link =
             LinkEndpoint::new(arguments.env.node, arguments.peer, incarnation, arguments.inbound.local_hello(), credit);
         let now = Instant::now();
-        let mut state = PeerLinkState {
+        let mut state = Self {
             arguments,
             link,
             effects: Vec::new(),
@@ -152,61 +143,56 @@ impl Actor for PeerLinkActor {
         Ok(state)
     }
 
-    async fn handle(
-        &self,
-        myself: &SelfRef<PeerLinkMessage>,
-        message: PeerLinkMessage,
-        state: &mut PeerLinkState,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, myself: &SelfRef<PeerLinkMessage>, message: PeerLinkMessage) -> Result<(), ActorError> {
         match message {
-            PeerLinkMessage::Tick => state.tick(myself),
-            PeerLinkMessage::Flush => state.flush(myself),
+            PeerLinkMessage::Tick => self.tick(myself),
+            PeerLinkMessage::Flush => self.flush(myself),
             PeerLinkMessage::Opened => {
-                state.advance(myself, Event::Hello(state.arguments.inbound.local_hello()));
-                state.advance(myself, Event::Opened);
+                self.advance(myself, Event::Hello(self.arguments.inbound.local_hello()));
+                self.advance(myself, Event::Opened);
             }
-            PeerLinkMessage::ConnectionRefused => state.advance(myself, Event::PeerExited),
+            PeerLinkMessage::ConnectionRefused => self.advance(myself, Event::PeerExited),
             PeerLinkMessage::HelloChanged => {
-                if !std::mem::replace(&mut state.hello_scheduled, true) {
+                if !std::mem::replace(&mut self.hello_scheduled, true) {
                     drop(myself.cast_after(LINK_NOTIFY_LINGER, PeerLinkMessage::SendHello));
                 }
             }
             PeerLinkMessage::SendHello => {
-                state.hello_scheduled = false;
-                state.advance(myself, Event::Hello(state.arguments.inbound.local_hello()));
+                self.hello_scheduled = false;
+                self.advance(myself, Event::Hello(self.arguments.inbound.local_hello()));
             }
             PeerLinkMessage::Frame { header, payload } => {
-                state.advance(myself, Event::Frame { header: *header, payload });
-                state.complete_probes();
+                self.advance(myself, Event::Frame { header: *header, payload });
+                self.complete_probes();
             }
             PeerLinkMessage::Raft { shard, message, control } => {
-                state.advance(myself, Event::Raft { shard, message, control });
-                state.schedule_flush(myself);
+                self.advance(myself, Event::Raft { shard, message, control });
+                self.schedule_flush(myself);
             }
             PeerLinkMessage::Call { method, body, deadline, reply } => {
-                state.calls += 1;
-                state.waiting.insert(state.calls, reply);
-                let (call, deadline) = (state.calls, state.started.elapsed() + deadline);
-                state.advance(myself, Event::Call { call, method, body, deadline });
-                state.schedule_flush(myself);
+                self.calls += 1;
+                self.waiting.insert(self.calls, reply);
+                let (call, deadline) = (self.calls, self.started.elapsed() + deadline);
+                self.advance(myself, Event::Call { call, method, body, deadline });
+                self.schedule_flush(myself);
             }
             PeerLinkMessage::Probe(reply) => {
-                state.probes.push((state.started.elapsed(), reply));
-                state.advance(myself, Event::Probe);
+                self.probes.push((self.started.elapsed(), reply));
+                self.advance(myself, Event::Probe);
             }
             PeerLinkMessage::Answer { incarnation, call, outcome } => {
-                state.advance(myself, Event::Response { incarnation, call, outcome });
-                state.schedule_flush(myself);
+                self.advance(myself, Event::Response { incarnation, call, outcome });
+                self.schedule_flush(myself);
             }
             PeerLinkMessage::HelloValidated { incarnation, verdict } => {
-                state.advance(myself, Event::HelloValidated { incarnation, verdict })
+                self.advance(myself, Event::HelloValidated { incarnation, verdict })
             }
         }
         Ok(())
     }
 }
 
-impl Drop for PeerLinkState {
+impl Drop for PeerLinkActor {
     /// Also after a panic: the next incarnation would never report the loss of a peer that it has not heard.
     fn drop(&mut self) {
         self.publish_report(Some(PeerState::Closed));
@@ -214,7 +200,7 @@ impl Drop for PeerLinkState {
     }
 }
 
-impl PeerLinkState {
+impl PeerLinkActor {
     fn tick(&mut self, myself: &SelfRef<PeerLinkMessage>) {
         self.ticks += 1;
         if self.ticks.is_multiple_of(HELLO_TICKS) {

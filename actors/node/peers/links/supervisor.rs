@@ -23,9 +23,6 @@ pub enum LinksMessage {
     GracePeriodElapsed,
 }
 
-#[derive(Debug)]
-pub struct LinksActor;
-
 pub struct LinksArguments {
     pub links: PeerLinks,
     pub env: Env,
@@ -36,7 +33,7 @@ pub struct LinksArguments {
     pub transport: Vec<ChildSpec>,
 }
 
-pub struct LinksState {
+pub struct LinksActor {
     links: PeerLinks,
     env: Env,
     inbound: Arc<dyn PeerTrafficHandler>,
@@ -51,13 +48,8 @@ pub struct LinksState {
 impl Actor for LinksActor {
     type Message = LinksMessage;
     type Arguments = LinksArguments;
-    type State = LinksState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<LinksMessage>,
-        arguments: LinksArguments,
-    ) -> Result<LinksState, ActorError> {
+    async fn pre_start(myself: &SelfRef<LinksMessage>, arguments: LinksArguments) -> Result<Self, ActorError> {
         let LinksArguments { links, env, inbound, cluster, transport } = arguments;
         links.shared.cluster.get_or_init(|| cluster.clone());
         myself.cast_on_change(cluster.clone(), || LinksMessage::ClusterChanged);
@@ -66,7 +58,7 @@ impl Actor for LinksActor {
             myself.cast_on_change(config.clone(), || LinksMessage::ClusterChanged);
         }
         let (children, myself) = (SupervisedChildren::new(myself), myself.clone());
-        let mut state = LinksState { links, env, inbound, cluster, myself, in_grace_period: false, children };
+        let mut state = Self { links, env, inbound, cluster, myself, in_grace_period: false, children };
         // A node may have been removed while this actor was restarting.
         state.update_peers();
         for spec in state.links.specs(&state.env, &state.inbound).into_iter().chain(transport) {
@@ -75,23 +67,18 @@ impl Actor for LinksActor {
         Ok(state)
     }
 
-    async fn handle(
-        &self,
-        _: &SelfRef<LinksMessage>,
-        message: LinksMessage,
-        state: &mut LinksState,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, _: &SelfRef<LinksMessage>, message: LinksMessage) -> Result<(), ActorError> {
         match message {
-            LinksMessage::ClusterChanged if state.in_grace_period => {}
-            LinksMessage::ClusterChanged if state.links.removes_a_peer(&state.cluster.borrow()) => {
-                state.in_grace_period = true;
-                drop(state.myself.cast_after(limits::REMOVED_PEER_GRACE, LinksMessage::GracePeriodElapsed));
+            LinksMessage::ClusterChanged if self.in_grace_period => {}
+            LinksMessage::ClusterChanged if self.links.removes_a_peer(&self.cluster.borrow()) => {
+                self.in_grace_period = true;
+                drop(self.myself.cast_after(limits::REMOVED_PEER_GRACE, LinksMessage::GracePeriodElapsed));
             }
             LinksMessage::ClusterChanged | LinksMessage::GracePeriodElapsed => {
-                state.in_grace_period = false;
-                if state.update_peers() {
-                    for spec in state.links.specs(&state.env, &state.inbound) {
-                        state.children.add(spec);
+                self.in_grace_period = false;
+                if self.update_peers() {
+                    for spec in self.links.specs(&self.env, &self.inbound) {
+                        self.children.add(spec);
                     }
                 }
             }
@@ -99,12 +86,12 @@ impl Actor for LinksActor {
         Ok(())
     }
 
-    fn children<'s>(&self, state: &'s mut LinksState) -> Option<&'s mut SupervisedChildren> {
-        Some(&mut state.children)
+    fn children(&mut self) -> Option<&mut SupervisedChildren> {
+        Some(&mut self.children)
     }
 }
 
-impl LinksState {
+impl LinksActor {
     /// Updates the peer set and stops the links to removed peers. Returns true if anything changed.
     fn update_peers(&mut self) -> bool {
         let cluster = Arc::clone(&self.cluster.borrow());

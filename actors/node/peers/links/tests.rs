@@ -257,13 +257,13 @@ async fn start_node(node: u64, peers: &[u64], wire: &Arc<MemoryNetwork>) -> Test
     let (inbound, cluster) = (Arc::clone(&node) as Arc<dyn PeerTrafficHandler>, node_state.subscribe());
     let supervisor = {
         let links = links.clone();
-        ChildSpec::new(&tree.register(SUPERVISOR, Some("node")), RestartPolicy::VITAL, move || {
+        ChildSpec::new::<LinksActor>(&tree.register(SUPERVISOR, Some("node")), RestartPolicy::VITAL, move || {
             let (links, env) = (links.clone(), env.clone());
             let (inbound, cluster) = (Arc::clone(&inbound), cluster.clone());
-            (LinksActor, LinksArguments { links, env, inbound, cluster, transport: Vec::new() })
+            LinksArguments { links, env, inbound, cluster, transport: Vec::new() }
         })
     };
-    let root = spawn_root(&tree.register("node", None), SupervisorActor, vec![supervisor]).await.unwrap();
+    let root = spawn_root::<SupervisorActor>(&tree.register("node", None), vec![supervisor]).await.unwrap();
     TestNode { links, node, tree, node_state, _root: root }
 }
 

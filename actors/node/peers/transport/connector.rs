@@ -67,9 +67,6 @@ pub(super) enum DialError {
     DuplicateProcess(String, Option<DataDirId>),
 }
 
-#[derive(Debug)]
-pub(super) struct ConnectorActor;
-
 #[derive(Default)]
 struct DialState {
     address: String,
@@ -83,7 +80,7 @@ struct DialState {
 }
 
 /// The state of the connector. Lost on restart.
-pub(super) struct ConnectorState {
+pub(super) struct ConnectorActor {
     shared: Arc<TransportShared>,
     peers: BTreeMap<NodeId, DialState>,
     _listening: AbortOnDrop,
@@ -92,43 +89,37 @@ pub(super) struct ConnectorState {
 impl Actor for ConnectorActor {
     type Message = ConnectorMessage;
     type Arguments = Arc<TransportShared>;
-    type State = ConnectorState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<ConnectorMessage>,
-        shared: Arc<TransportShared>,
-    ) -> Result<ConnectorState, ActorError> {
+    async fn pre_start(myself: &SelfRef<ConnectorMessage>, shared: Arc<TransportShared>) -> Result<Self, ActorError> {
         let listen_at = shared.config.listen;
         let listener = TcpListener::bind(listen_at)
             .await
             .map_err(|error| format!("cannot listen for peers at {listen_at}: {error}"))?;
         let _listening = myself.spawn_task(listen(listener, Arc::clone(&shared), myself.clone()));
         myself.cast_on_change(shared.links.subscribe_peers(), || ConnectorMessage::PeersChanged);
-        let mut state = ConnectorState { shared, peers: BTreeMap::new(), _listening };
+        let mut state = Self { shared, peers: BTreeMap::new(), _listening };
         state.update_peers(myself);
         Ok(state)
     }
 
     async fn handle(
-        &self,
+        &mut self,
         myself: &SelfRef<ConnectorMessage>,
         message: ConnectorMessage,
-        state: &mut ConnectorState,
     ) -> Result<(), ActorError> {
         match message {
-            ConnectorMessage::Up(node) => state.up(node),
-            ConnectorMessage::Down(node) => state.down(myself, node),
-            ConnectorMessage::DialRequested(node) => state.dial_requested(myself, node),
-            ConnectorMessage::Retry(node) => state.attempt(myself, node),
-            ConnectorMessage::AttemptFinished(node, outcome) => state.attempt_finished(myself, node, outcome),
-            ConnectorMessage::PeersChanged => state.update_peers(myself),
+            ConnectorMessage::Up(node) => self.up(node),
+            ConnectorMessage::Down(node) => self.down(myself, node),
+            ConnectorMessage::DialRequested(node) => self.dial_requested(myself, node),
+            ConnectorMessage::Retry(node) => self.attempt(myself, node),
+            ConnectorMessage::AttemptFinished(node, outcome) => self.attempt_finished(myself, node, outcome),
+            ConnectorMessage::PeersChanged => self.update_peers(myself),
         }
         Ok(())
     }
 }
 
-impl ConnectorState {
+impl ConnectorActor {
     /// Disconnects removed peers, and immediately dials peers that are new or have a new address.
     fn update_peers(&mut self, myself: &SelfRef<ConnectorMessage>) {
         self.shared.disconnect_removed_peers();

@@ -183,7 +183,7 @@ impl Transport {
         );
         let shared = Arc::clone(&self.shared);
         let connector =
-            ChildSpec::new(&self.connector, RestartPolicy::VITAL, move || (ConnectorActor, Arc::clone(&shared)));
+            ChildSpec::new::<ConnectorActor>(&self.connector, RestartPolicy::VITAL, move || Arc::clone(&shared));
         vec![gateway, sessions, connector]
     }
 }

@@ -135,7 +135,7 @@ async fn child(config: &str) {
     let arguments = LinksArguments { links: links_of, env, inbound, cluster, transport };
     // Print `started` before starting the actors, so that it precedes any connection event.
     print_event("started");
-    let _root = spawn_root(&tree.register(SUPERVISOR, None), LinksActor, arguments).await.unwrap();
+    let _root = spawn_root::<LinksActor>(&tree.register(SUPERVISOR, None), arguments).await.unwrap();
     let (lines, mut commands) = tokio::sync::mpsc::unbounded_channel();
     std::thread::spawn(move || {
         for line in std::io::stdin().lines() {

@@ -13,56 +13,47 @@ use super::record::MailboxCounters;
 /// An error that stops an actor. It is recorded as the exit reason.
 pub type ActorError = ActorProcessingErr;
 
-/// An actor, which handles one message at a time and has exclusive access to its state.
-pub trait Actor: Sized + Send + Sync + 'static {
+/// An actor, which handles one message at a time. The value is its in-memory state, which is created anew at each restart.
+pub trait Actor: Sized + Send + 'static {
     type Message: Send + 'static;
     /// The arguments that the actor gets at each start and restart.
     type Arguments: Send + 'static;
-    /// The actor's in-memory state, which is created anew at each restart.
-    type State: Send + 'static;
 
-    /// Creates the actor's state at each start and restart. Messages sent to its address during the start are queued.
+    /// Creates the actor at each start and restart. Messages sent to its address during the start are queued.
     ///
     /// # Errors
     /// The supervisor counts an error or a panic as an exit.
     fn pre_start(
-        &self,
         myself: &SelfRef<Self::Message>,
         arguments: Self::Arguments,
-    ) -> impl Future<Output = Result<Self::State, ActorError>> + Send;
+    ) -> impl Future<Output = Result<Self, ActorError>> + Send;
 
     /// Handles one message. It must not wait for another actor.
     ///
     /// # Errors
     /// An error or a panic stops the incarnation, and the supervisor counts it as an exit.
     fn handle(
-        &self,
+        &mut self,
         myself: &SelfRef<Self::Message>,
         message: Self::Message,
-        state: &mut Self::State,
     ) -> impl Future<Output = Result<(), ActorError>> + Send;
 
     /// Called on a requested stop, before the children are stopped. Not called after a panic or an error.
     ///
     /// # Errors
     /// An error is logged as the exit reason.
-    fn post_stop(
-        &self,
-        _myself: &SelfRef<Self::Message>,
-        _state: &mut Self::State,
-    ) -> impl Future<Output = Result<(), ActorError>> + Send {
+    fn post_stop(&mut self, _myself: &SelfRef<Self::Message>) -> impl Future<Output = Result<(), ActorError>> + Send {
         async { Ok(()) }
     }
 
     /// Returns a supervisor's children, so that the wrapper can forward supervision events. Other actors return `None`.
-    fn children<'s>(&self, _state: &'s mut Self::State) -> Option<&'s mut SupervisedChildren> {
+    fn children(&mut self) -> Option<&mut SupervisedChildren> {
         None
     }
 }
 
-/// Spawns `actor` on ractor, linked to `supervisor`.
+/// Spawns an actor on ractor, linked to `supervisor`.
 pub(super) fn spawn<A: Actor>(
-    actor: A,
     slot: Arc<CurrentMailboxHolder<A::Message>>,
     arguments: A::Arguments,
     supervisor: ActorCell,
@@ -70,8 +61,8 @@ pub(super) fn spawn<A: Actor>(
     let start: StartActor = Box::new(move |mailbox| {
         Box::pin(async move {
             let guard = IncarnationGuard(slot.occupy(mailbox));
-            let state = actor.pre_start(&guard.0, arguments).await?;
-            Ok(Box::new(ActorWithState { guard, state, actor }) as Box<dyn ErasedActor>)
+            let actor = A::pre_start(&guard.0, arguments).await?;
+            Ok(Box::new(RunningActor { guard, actor }) as Box<dyn ErasedActor>)
         })
     });
     ActorWrapper::spawn_erased(start, supervisor)
@@ -86,14 +77,13 @@ impl<M: Send + 'static> Drop for IncarnationGuard<M> {
     }
 }
 
-/// An actor with its state. The guard is dropped first, so that the address rejects messages before the state is gone.
-struct ActorWithState<A: Actor> {
+/// The guard is dropped first, so that the address rejects messages before the actor is gone.
+struct RunningActor<A: Actor> {
     guard: IncarnationGuard<A::Message>,
-    state: A::State,
     actor: A,
 }
 
-/// An [`ActorWithState`] of any type.
+/// A [`RunningActor`] of any type.
 trait ErasedActor: Send {
     fn mark_running(&self);
     fn counters(&self) -> &MailboxCounters;
@@ -102,7 +92,7 @@ trait ErasedActor: Send {
     fn children(&mut self) -> Option<&mut SupervisedChildren>;
 }
 
-impl<A: Actor> ErasedActor for ActorWithState<A> {
+impl<A: Actor> ErasedActor for RunningActor<A> {
     fn mark_running(&self) {
         self.guard.0.slot().record().mark_running(self.guard.0.incarnation());
     }
@@ -113,15 +103,15 @@ impl<A: Actor> ErasedActor for ActorWithState<A> {
 
     fn handle(&mut self, message: Box<dyn Any + Send>) -> BoxFuture<'_, Result<(), ActorError>> {
         let message = message.downcast().expect("an address accepts only its actor's message type");
-        Box::pin(self.actor.handle(&self.guard.0, *message, &mut self.state))
+        Box::pin(self.actor.handle(&self.guard.0, *message))
     }
 
     fn post_stop(&mut self) -> BoxFuture<'_, Result<(), ActorError>> {
-        Box::pin(self.actor.post_stop(&self.guard.0, &mut self.state))
+        Box::pin(self.actor.post_stop(&self.guard.0))
     }
 
     fn children(&mut self) -> Option<&mut SupervisedChildren> {
-        self.actor.children(&mut self.state)
+        self.actor.children()
     }
 }
 

@@ -43,17 +43,14 @@ impl fmt::Debug for ChildSpec {
 }
 
 impl ChildSpec {
-    /// Describes a child at `address`. `make` creates the actor and its arguments for each incarnation.
+    /// Describes a child at `address`. `make` creates the arguments for each incarnation.
     pub fn new<A: Actor>(
         address: &ActorAddress<A::Message>,
         restart: RestartPolicy,
-        make: impl Fn() -> (A, A::Arguments) + Send + Sync + 'static,
+        make: impl Fn() -> A::Arguments + Send + Sync + 'static,
     ) -> Self {
         let slot = Arc::clone(address.slot());
-        let start = move |supervisor: ActorCell| -> ChildStartFuture {
-            let (actor, arguments) = make();
-            spawn(actor, Arc::clone(&slot), arguments, supervisor)
-        };
+        let start = move |supervisor| spawn::<A>(Arc::clone(&slot), make(), supervisor);
         Self { record: Arc::clone(address.record()), restart, start: Arc::new(start) }
     }
 
@@ -362,39 +359,29 @@ pub enum SupervisorMessage {
 
 /// A supervisor with no work of its own.
 #[derive(Debug)]
-pub struct SupervisorActor;
+pub struct SupervisorActor(SupervisedChildren);
 
 impl Actor for SupervisorActor {
     type Message = SupervisorMessage;
     type Arguments = Vec<ChildSpec>;
-    type State = SupervisedChildren;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<SupervisorMessage>,
-        specs: Vec<ChildSpec>,
-    ) -> Result<SupervisedChildren, ActorError> {
+    async fn pre_start(myself: &SelfRef<SupervisorMessage>, specs: Vec<ChildSpec>) -> Result<Self, ActorError> {
         let mut children = SupervisedChildren::new(myself);
         for spec in specs {
             children.start(spec).await?;
         }
-        Ok(children)
+        Ok(Self(children))
     }
 
-    async fn handle(
-        &self,
-        _: &SelfRef<SupervisorMessage>,
-        message: SupervisorMessage,
-        children: &mut SupervisedChildren,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, _: &SelfRef<SupervisorMessage>, message: SupervisorMessage) -> Result<(), ActorError> {
         match message {
-            SupervisorMessage::Add(spec) => children.add(spec),
-            SupervisorMessage::Remove { name, reason } => drop(children.remove(&name, &reason)),
+            SupervisorMessage::Add(spec) => self.0.add(spec),
+            SupervisorMessage::Remove { name, reason } => drop(self.0.remove(&name, &reason)),
         }
         Ok(())
     }
 
-    fn children<'s>(&self, state: &'s mut SupervisedChildren) -> Option<&'s mut SupervisedChildren> {
-        Some(state)
+    fn children(&mut self) -> Option<&mut SupervisedChildren> {
+        Some(&mut self.0)
     }
 }

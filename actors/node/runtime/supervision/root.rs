@@ -46,14 +46,13 @@ impl RootActorHandle {
 /// Starts an actor without a supervisor and waits until it and its children are running.
 pub async fn spawn_root<A: Actor>(
     address: &ActorAddress<A::Message>,
-    actor: A,
     arguments: A::Arguments,
 ) -> Result<RootActorHandle, ActorError> {
     let record = Arc::clone(address.record());
     let (end, outcome) = oneshot::channel();
     let watch = RootMonitor { record: Arc::clone(&record) };
     let (watch, _ends) = ractor::Actor::spawn(None, watch, end).await?;
-    match spawn(actor, Arc::clone(address.slot()), arguments, watch.get_cell()).await {
+    match spawn::<A>(Arc::clone(address.slot()), arguments, watch.get_cell()).await {
         Ok(cell) => Ok(RootActorHandle { cell, outcome }),
         Err(error) => {
             watch.stop(None);

@@ -1,7 +1,5 @@
 //! Ties background tasks to the actor that started them. Clippy bans other ways to start a task.
 
-use std::marker::PhantomData;
-
 use futures_util::future::{BoxFuture, FutureExt as _};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -103,18 +101,19 @@ impl<M: Send + 'static> SelfRef<M> {
     }
 }
 
-struct TaskActor<F>(PhantomData<fn(F)>);
+struct TaskActor {
+    _task: AbortOnDrop,
+}
 
-impl<F: FnOnce(&SelfRef<NoMessage>) -> AbortOnDrop + Send + 'static> Actor for TaskActor<F> {
+impl Actor for TaskActor {
     type Message = NoMessage;
-    type Arguments = F;
-    type State = AbortOnDrop;
+    type Arguments = Box<dyn FnOnce(SelfRef<NoMessage>) -> BoxFuture<'static, ()> + Send>;
 
-    async fn pre_start(&self, myself: &SelfRef<NoMessage>, start: F) -> Result<AbortOnDrop, ActorError> {
-        Ok(start(myself))
+    async fn pre_start(myself: &SelfRef<NoMessage>, task: Self::Arguments) -> Result<Self, ActorError> {
+        Ok(Self { _task: myself.spawn_task(task(myself.clone())) })
     }
 
-    async fn handle(&self, _: &SelfRef<NoMessage>, message: NoMessage, _: &mut AbortOnDrop) -> Result<(), ActorError> {
+    async fn handle(&mut self, _: &SelfRef<NoMessage>, message: NoMessage) -> Result<(), ActorError> {
         match message {}
     }
 }
@@ -126,9 +125,9 @@ impl ChildSpec {
         restart: RestartPolicy,
         task: impl Fn(SelfRef<NoMessage>) -> T + Clone + Send + Sync + 'static,
     ) -> Self {
-        Self::new(address, restart, move || {
+        Self::new::<TaskActor>(address, restart, move || {
             let task = task.clone();
-            (TaskActor(PhantomData), move |myself: &SelfRef<NoMessage>| myself.spawn_task(task(myself.clone())))
+            Box::new(move |myself| task(myself).boxed())
         })
     }
 }

@@ -39,6 +39,10 @@ enum WorkerMessage {
 
 /// A test actor that reports each of its starts, and panics or fails on request.
 struct FailingWorker {
+    ticks: u64,
+}
+
+struct WorkerArguments {
     incarnations: mpsc::UnboundedSender<(u64, Instant)>,
     /// The number of upcoming starts that will fail.
     refused: Arc<AtomicU64>,
@@ -47,34 +51,28 @@ struct FailingWorker {
 
 impl Actor for FailingWorker {
     type Message = WorkerMessage;
-    type Arguments = ();
-    type State = u64;
+    type Arguments = WorkerArguments;
 
-    async fn pre_start(&self, myself: &SelfRef<WorkerMessage>, (): ()) -> Result<u64, ActorError> {
-        if self.refused.load(Ordering::Relaxed) > 0 {
-            self.refused.fetch_sub(1, Ordering::Relaxed);
+    async fn pre_start(myself: &SelfRef<WorkerMessage>, arguments: WorkerArguments) -> Result<Self, ActorError> {
+        if arguments.refused.load(Ordering::Relaxed) > 0 {
+            arguments.refused.fetch_sub(1, Ordering::Relaxed);
             return Err("not yet".into());
         }
-        if let Some(period) = self.tick {
+        if let Some(period) = arguments.tick {
             myself.cast_every(period, || WorkerMessage::Tick);
         }
-        self.incarnations.send((myself.incarnation().0, Instant::now())).unwrap();
-        Ok(0)
+        arguments.incarnations.send((myself.incarnation().0, Instant::now())).unwrap();
+        Ok(Self { ticks: 0 })
     }
 
-    async fn handle(
-        &self,
-        myself: &SelfRef<WorkerMessage>,
-        message: WorkerMessage,
-        ticks: &mut u64,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, myself: &SelfRef<WorkerMessage>, message: WorkerMessage) -> Result<(), ActorError> {
         match message {
             WorkerMessage::Panic => panic!("boom"),
             WorkerMessage::Fail => return Err("gave up".into()),
             WorkerMessage::PanicInTask => drop(myself.spawn(async { panic!("boom") })),
             WorkerMessage::Hang => tokio::time::sleep(2 * ACTOR_STALLED_AFTER).await,
-            WorkerMessage::Tick => *ticks += 1,
-            WorkerMessage::Ask(reply) => reply.send(*ticks).unwrap(),
+            WorkerMessage::Tick => self.ticks += 1,
+            WorkerMessage::Ask(reply) => reply.send(self.ticks).unwrap(),
         }
         Ok(())
     }
@@ -108,12 +106,14 @@ async fn fixture(restart: RestartPolicy, tick: Option<Duration>) -> SupervisionF
     for address in [&first, &second] {
         let (incarnations, seen) = mpsc::unbounded_channel();
         let refused = Arc::clone(&refused);
-        specs.push(ChildSpec::new(address, restart, move || {
-            (FailingWorker { incarnations: incarnations.clone(), refused: Arc::clone(&refused), tick }, ())
+        specs.push(ChildSpec::new::<FailingWorker>(address, restart, move || WorkerArguments {
+            incarnations: incarnations.clone(),
+            refused: Arc::clone(&refused),
+            tick,
         }));
         watched.push(seen);
     }
-    let root = spawn_root(&node, SupervisorActor, specs).await.unwrap();
+    let root = spawn_root::<SupervisorActor>(&node, specs).await.unwrap();
     let (other_incarnations, incarnations) = (watched.pop().unwrap(), watched.pop().unwrap());
     let mut fixture = SupervisionFixture { tree, first, second, incarnations, other_incarnations, refused, node, root };
     assert_eq!(fixture.incarnations.recv().await.unwrap().0, 1);
@@ -224,8 +224,10 @@ async fn a_child_is_removed_and_added_again_after_it_has_ended() {
     let mut fixture = fixture(BUDGET, None).await;
     let (incarnations, mut seen) = mpsc::unbounded_channel();
     let refused = Arc::clone(&fixture.refused);
-    let again = ChildSpec::new(&fixture.first, BUDGET, move || {
-        (FailingWorker { incarnations: incarnations.clone(), refused: Arc::clone(&refused), tick: None }, ())
+    let again = ChildSpec::new::<FailingWorker>(&fixture.first, BUDGET, move || WorkerArguments {
+        incarnations: incarnations.clone(),
+        refused: Arc::clone(&refused),
+        tick: None,
     });
     fixture.node.cast(SupervisorMessage::Remove { name: "first".into(), reason: "moved away".to_owned() }).unwrap();
     fixture.node.cast(SupervisorMessage::Add(again)).unwrap();
@@ -250,10 +252,12 @@ async fn the_root_fails_to_start_if_a_child_does() {
     let node = tree.register("node", None);
     let child = tree.register("child", Some("node"));
     let (incarnations, _seen) = mpsc::unbounded_channel();
-    let spec = ChildSpec::new(&child, BUDGET, move || {
-        (FailingWorker { incarnations: incarnations.clone(), refused: Arc::new(AtomicU64::new(1)), tick: None }, ())
+    let spec = ChildSpec::new::<FailingWorker>(&child, BUDGET, move || WorkerArguments {
+        incarnations: incarnations.clone(),
+        refused: Arc::new(AtomicU64::new(1)),
+        tick: None,
     });
-    let refused = spawn_root(&node, SupervisorActor, vec![spec]).await.unwrap_err();
+    let refused = spawn_root::<SupervisorActor>(&node, vec![spec]).await.unwrap_err();
     assert_eq!(refused.to_string(), "child did not start: not yet");
 }
 

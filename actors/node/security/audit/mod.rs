@@ -146,10 +146,6 @@ impl Drop for UnansweredChange<'_> {
     }
 }
 
-/// The actor that writes audit records.
-#[derive(Debug)]
-pub struct AuditWriter;
-
 #[derive(Clone, Debug)]
 pub struct AuditWriterArguments {
     pub audit: AuditHandle,
@@ -158,8 +154,9 @@ pub struct AuditWriterArguments {
     pub node: String,
 }
 
+/// The actor that writes audit records.
 #[derive(Debug)]
-pub struct AuditWriterState {
+pub struct AuditWriter {
     arguments: AuditWriterArguments,
     /// Unsent events, each with the timestamp of its first occurrence and a count.
     pending: BTreeMap<AuditEvent, (i64, u64)>,
@@ -172,41 +169,31 @@ pub struct AuditWriterState {
 impl Actor for AuditWriter {
     type Message = AuditMessage;
     type Arguments = AuditWriterArguments;
-    type State = AuditWriterState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<AuditMessage>,
-        arguments: AuditWriterArguments,
-    ) -> Result<AuditWriterState, ActorError> {
+    async fn pre_start(myself: &SelfRef<AuditMessage>, arguments: AuditWriterArguments) -> Result<Self, ActorError> {
         arguments.audit.waiting.store(0, Ordering::Relaxed);
         drop(myself.cast_every(limits::AUDIT_EVERY, || AuditMessage::Tick));
-        Ok(AuditWriterState { arguments, pending: BTreeMap::new(), sending: None, in_flight: false, number: 0 })
+        Ok(Self { arguments, pending: BTreeMap::new(), sending: None, in_flight: false, number: 0 })
     }
 
-    async fn handle(
-        &self,
-        myself: &SelfRef<AuditMessage>,
-        message: AuditMessage,
-        state: &mut AuditWriterState,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, myself: &SelfRef<AuditMessage>, message: AuditMessage) -> Result<(), ActorError> {
         match message {
             AuditMessage::Event(at, outcome) => {
-                state.arguments.audit.waiting.fetch_sub(1, Ordering::Relaxed);
+                self.arguments.audit.waiting.fetch_sub(1, Ordering::Relaxed);
                 // Identical events are counted instead of being recorded separately.
-                let first = state.pending.entry(outcome).or_insert((at, 0));
+                let first = self.pending.entry(outcome).or_insert((at, 0));
                 first.1 += 1;
-                if state.pending.len() > limits::AUDIT_WAITING_MAX
-                    && let Some((_, (_, times))) = state.pending.pop_first()
+                if self.pending.len() > limits::AUDIT_WAITING_MAX
+                    && let Some((_, (_, times))) = self.pending.pop_first()
                 {
-                    state.arguments.audit.dropped.inc_by(times);
+                    self.arguments.audit.dropped.inc_by(times);
                 }
             }
-            AuditMessage::Tick => state.send(myself),
+            AuditMessage::Tick => self.send(myself),
             AuditMessage::Sent(stored) => {
-                state.in_flight = false;
+                self.in_flight = false;
                 if stored {
-                    state.sending = None;
+                    self.sending = None;
                 }
             }
         }
@@ -214,13 +201,13 @@ impl Actor for AuditWriter {
     }
 }
 
-impl Drop for AuditWriterState {
+impl Drop for AuditWriter {
     fn drop(&mut self) {
         self.arguments.audit.dropped.inc_by(self.pending.values().map(|(_, times)| times).sum());
     }
 }
 
-impl AuditWriterState {
+impl AuditWriter {
     fn send(&mut self, myself: &SelfRef<AuditMessage>) {
         if self.in_flight {
             return;

@@ -15,6 +15,9 @@ pub fn handle(context: &NodeContext) -> AuditHandle {
 pub fn service(context: &NodeContext, audit: &AuditHandle, admission: &IngestAdmission) -> NodeService {
     let node = context.config().node.name.to_string();
     let arguments = AuditWriterArguments { audit: audit.clone(), admission: admission.clone(), node };
-    NodeService::new("audit")
-        .child(ChildSpec::new(audit.writer(), context.env.knobs.isolated, move || (AuditWriter, arguments.clone())))
+    NodeService::new("audit").child(ChildSpec::new::<AuditWriter>(
+        audit.writer(),
+        context.env.knobs.isolated,
+        move || arguments.clone(),
+    ))
 }

@@ -235,10 +235,7 @@ pub enum IssuersMessage {
 
 /// The actor that loads the issuers' keys.
 #[derive(Debug)]
-pub struct IssuersActor;
-
-#[derive(Debug)]
-pub struct IssuersState {
+pub struct IssuersActor {
     issuers: TrustedJwtIssuers,
     /// Created on first use, because that reads the host's CA certificates.
     client: Option<reqwest::Client>,
@@ -248,41 +245,31 @@ pub struct IssuersState {
 impl Actor for IssuersActor {
     type Message = IssuersMessage;
     type Arguments = TrustedJwtIssuers;
-    type State = IssuersState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<IssuersMessage>,
-        issuers: TrustedJwtIssuers,
-    ) -> Result<IssuersState, ActorError> {
+    async fn pre_start(myself: &SelfRef<IssuersMessage>, issuers: TrustedJwtIssuers) -> Result<Self, ActorError> {
         myself.cast_on_change(issuers.current.subscribe(), || IssuersMessage::Reload);
         myself.cast_on_change(issuers.missing.subscribe(), || IssuersMessage::KeyMissing);
         drop(myself.cast_every(limits::ISSUER_RELOAD_EVERY, || IssuersMessage::Reload));
         drop(myself.cast_after(Duration::ZERO, IssuersMessage::Reload));
-        Ok(IssuersState { issuers, client: None, last_load: None })
+        Ok(Self { issuers, client: None, last_load: None })
     }
 
-    async fn handle(
-        &self,
-        myself: &SelfRef<IssuersMessage>,
-        message: IssuersMessage,
-        state: &mut IssuersState,
-    ) -> Result<(), ActorError> {
-        let recent = state.last_load.is_some_and(|read| read.elapsed() < limits::ISSUER_RELOAD_INTERVAL_MIN);
+    async fn handle(&mut self, myself: &SelfRef<IssuersMessage>, message: IssuersMessage) -> Result<(), ActorError> {
+        let recent = self.last_load.is_some_and(|read| read.elapsed() < limits::ISSUER_RELOAD_INTERVAL_MIN);
         if matches!(message, IssuersMessage::KeyMissing) && recent {
             return Ok(());
         }
-        state.last_load = Some(Instant::now());
-        let set = state.issuers.current();
+        self.last_load = Some(Instant::now());
+        let set = self.issuers.current();
         for at in 0..set.known.len() {
-            let (issuers, client) = (Arc::clone(&set), state.client()?);
+            let (issuers, client) = (Arc::clone(&set), self.client()?);
             myself.spawn(async move { read(&issuers, at, &client).await });
         }
         Ok(())
     }
 }
 
-impl IssuersState {
+impl IssuersActor {
     fn client(&mut self) -> reqwest::Result<reqwest::Client> {
         if let Some(client) = &self.client {
             return Ok(client.clone());

@@ -12,5 +12,5 @@ pub fn service(context: &NodeContext, issuers: &TrustedJwtIssuers, is_reloadable
         return service;
     }
     let (address, issuers) = (context.tree.register("issuers", Some(ROOT)), issuers.clone());
-    service.child(ChildSpec::new(&address, context.env.knobs.isolated, move || (IssuersActor, issuers.clone())))
+    service.child(ChildSpec::new::<IssuersActor>(&address, context.env.knobs.isolated, move || issuers.clone()))
 }

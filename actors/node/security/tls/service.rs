@@ -14,5 +14,5 @@ pub fn service(context: &NodeContext, tls: Option<NodeTlsContext>) -> NodeServic
     let arguments =
         CertificatesArguments { tls, config: context.config.subscribe(), env: context.env.clone(), metrics };
     let address = context.tree.register("certificates", Some(ROOT));
-    service.child(ChildSpec::new(&address, context.env.knobs.isolated, move || (CertificateWatcher, arguments.clone())))
+    service.child(ChildSpec::new::<CertificateWatcher>(&address, context.env.knobs.isolated, move || arguments.clone()))
 }

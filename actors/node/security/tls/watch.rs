@@ -27,10 +27,6 @@ pub enum CertificatesMessage {
     Reloaded(Result<Option<usize>, TlsError>),
 }
 
-/// The actor that watches the certificate files.
-#[derive(Debug)]
-pub struct CertificateWatcher;
-
 #[derive(Clone, Debug)]
 pub struct CertificatesArguments {
     /// The configuration to reload.
@@ -41,8 +37,9 @@ pub struct CertificatesArguments {
     pub metrics: Arc<TlsMetrics>,
 }
 
+/// The actor that watches the certificate files.
 #[derive(Debug)]
-pub struct CertificatesState {
+pub struct CertificateWatcher {
     arguments: CertificatesArguments,
     /// Whether the certificate files are being reloaded on a worker thread.
     reading: bool,
@@ -55,51 +52,47 @@ pub struct CertificatesState {
 impl Actor for CertificateWatcher {
     type Message = CertificatesMessage;
     type Arguments = CertificatesArguments;
-    type State = CertificatesState;
 
     async fn pre_start(
-        &self,
         myself: &SelfRef<CertificatesMessage>,
         arguments: CertificatesArguments,
-    ) -> Result<CertificatesState, ActorError> {
+    ) -> Result<Self, ActorError> {
         drop(myself.cast_every(limits::CERTIFICATES_CHECK_INTERVAL, || CertificatesMessage::Check));
-        let mut state =
-            CertificatesState { arguments, reading: false, last_error: None, last_warning: BTreeMap::new() };
+        let mut state = Self { arguments, reading: false, last_error: None, last_warning: BTreeMap::new() };
         state.arguments.metrics.set_refused(false);
         state.report_expiry(myself);
         Ok(state)
     }
 
     async fn handle(
-        &self,
+        &mut self,
         myself: &SelfRef<CertificatesMessage>,
         message: CertificatesMessage,
-        state: &mut CertificatesState,
     ) -> Result<(), ActorError> {
         match message {
-            CertificatesMessage::Check if state.reading => {}
+            CertificatesMessage::Check if self.reading => {}
             CertificatesMessage::Check => {
-                state.reading = true;
-                let (tls, myself) = (state.arguments.tls.clone(), myself.clone());
-                let now = state.arguments.env.clock.now() / 1_000_000_000;
-                let needs = CertificateNeeds::of(&state.arguments.config.borrow(), now);
+                self.reading = true;
+                let (tls, myself) = (self.arguments.tls.clone(), myself.clone());
+                let now = self.arguments.env.clock.now() / 1_000_000_000;
+                let needs = CertificateNeeds::of(&self.arguments.config.borrow(), now);
                 let read = move || {
                     // A failed send is harmless: the certificate watcher has stopped.
                     let _ = myself.cast(CertificatesMessage::Reloaded(tls.reload(&needs)));
                 };
-                state.arguments.env.blocking.run(ThreadPoolKind::Work, Box::new(read));
+                self.arguments.env.blocking.run(ThreadPoolKind::Work, Box::new(read));
             }
             CertificatesMessage::Reloaded(outcome) => {
-                state.reading = false;
-                state.handle_reload(outcome);
-                state.report_expiry(myself);
+                self.reading = false;
+                self.handle_reload(outcome);
+                self.report_expiry(myself);
             }
         }
         Ok(())
     }
 }
 
-impl CertificatesState {
+impl CertificateWatcher {
     fn handle_reload(&mut self, outcome: Result<Option<usize>, TlsError>) {
         let wrong = match outcome {
             Ok(changed) => {

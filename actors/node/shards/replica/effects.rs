@@ -14,14 +14,14 @@ use millpond_core::shard::lifecycle::Event as LifecycleEvent;
 use millpond_core::storage::wal::RaftLogOp;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::ReplicaState;
+use super::ReplicaActor;
 use crate::context::messages::ReadRefusal;
 use crate::context::messages::append::AppendOutcome;
 use crate::runtime::supervision::ActorError;
 use crate::shards::state_machine::{ApplyResult, StateMachine};
 use crate::shards::wal_writer::WalWriterMessage;
 
-impl ReplicaState {
+impl ReplicaActor {
     /// Steps Raft and carries out the effects. Entries are applied synchronously, and the result is fed back as the next event.
     pub(super) fn advance(&mut self, event: Event) -> Result<(), ActorError> {
         let mut events = VecDeque::from([event]);

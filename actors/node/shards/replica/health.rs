@@ -8,10 +8,10 @@ use millpond_core::limits;
 use millpond_core::shard::Command;
 use tokio::time::Instant;
 
-use super::ReplicaState;
+use super::ReplicaActor;
 use crate::runtime::supervision::ActorError;
 
-impl ReplicaState {
+impl ReplicaActor {
     /// Hands over leadership if another replica's node is in better health.
     pub(super) fn leave_sick_node(&mut self) -> Result<(), ActorError> {
         let node_state = &self.arguments.node_state;

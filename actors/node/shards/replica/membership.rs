@@ -11,10 +11,10 @@ use millpond_core::health::Fitness;
 use millpond_core::id::{RaftIndex, ReplicaId};
 use millpond_core::limits;
 
-use super::ReplicaState;
+use super::ReplicaActor;
 use crate::runtime::supervision::ActorError;
 
-impl ReplicaState {
+impl ReplicaActor {
     /// Proposes the next membership change, if this replica is the leader and one is needed.
     pub(super) fn reconcile_membership(&mut self) -> Result<(), ActorError> {
         let Some(core) = self.core.as_ref().filter(|core| core.role() == RaftRole::Leader) else {

@@ -56,9 +56,6 @@ use crate::shards::state_machine::{RestoredSnapshot, StateMachine};
 use crate::shards::transfer::fetcher::SnapshotFetcherMessage;
 use crate::shards::wal_writer::WalWriterMessage;
 
-#[derive(Debug)]
-pub struct ReplicaActor;
-
 pub struct ReplicaArguments {
     /// The group and the local replica. In a new group the preferred leader campaigns immediately, so that leaders are spread over the
     /// nodes from the start.
@@ -105,7 +102,7 @@ impl ReplicaArguments {
     }
 }
 
-pub struct ReplicaState {
+pub struct ReplicaActor {
     myself: SelfRef<ReplicaMessage>,
     arguments: ReplicaArguments,
     /// The node of each replica in the group, according to the cluster state.
@@ -148,14 +145,9 @@ pub struct ReplicaState {
 impl Actor for ReplicaActor {
     type Message = ReplicaMessage;
     type Arguments = ReplicaArguments;
-    type State = ReplicaState;
 
-    async fn pre_start(
-        &self,
-        myself: &SelfRef<ReplicaMessage>,
-        arguments: ReplicaArguments,
-    ) -> Result<ReplicaState, ActorError> {
-        let mut state = ReplicaState {
+    async fn pre_start(myself: &SelfRef<ReplicaMessage>, arguments: ReplicaArguments) -> Result<Self, ActorError> {
+        let mut state = Self {
             myself: myself.clone(),
             lifecycle: SegmentLifecycle::new(arguments.lifecycle_options()),
             arguments,
@@ -187,17 +179,12 @@ impl Actor for ReplicaActor {
         Ok(state)
     }
 
-    async fn handle(
-        &self,
-        _: &SelfRef<ReplicaMessage>,
-        message: ReplicaMessage,
-        state: &mut ReplicaState,
-    ) -> Result<(), ActorError> {
-        state.receive(message)
+    async fn handle(&mut self, _: &SelfRef<ReplicaMessage>, message: ReplicaMessage) -> Result<(), ActorError> {
+        self.receive(message)
     }
 }
 
-impl Drop for ReplicaState {
+impl Drop for ReplicaActor {
     /// Publishes that the replica is down, so that it does not appear to be leader after a stop or a crash.
     fn drop(&mut self) {
         let ReplicaStartConfig { shard, id, .. } = self.arguments.group;
@@ -209,7 +196,7 @@ impl Drop for ReplicaState {
     }
 }
 
-impl ReplicaState {
+impl ReplicaActor {
     fn receive(&mut self, message: ReplicaMessage) -> Result<(), ActorError> {
         match message {
             ReplicaMessage::Tick => self.tick(),

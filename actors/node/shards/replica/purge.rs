@@ -9,12 +9,12 @@ use millpond_core::shard::lifecycle::Event;
 use millpond_core::storage::cleanup::{self, PurgeOutcome};
 use ractor::RpcReplyPort;
 
-use super::{ReplicaArguments, ReplicaState};
+use super::{ReplicaActor, ReplicaArguments};
 use crate::context::messages::{PurgeDelay, ReplicaMessage};
 use crate::runtime::env::ThreadPoolKind;
 use crate::runtime::supervision::ActorError;
 
-impl ReplicaState {
+impl ReplicaActor {
     pub(super) fn purge(
         &mut self,
         through: RaftIndex,

@@ -21,7 +21,7 @@ use millpond_core::storage::segment_list::SegmentHandle;
 use millpond_core::transfer::wire::TransferRefusal;
 use tokio::time::Instant;
 
-use super::{ReplicaArguments, ReplicaState};
+use super::{ReplicaActor, ReplicaArguments};
 use crate::context::messages::ReplicaMessage;
 use crate::context::messages::append::AppendReply;
 use crate::runtime::supervision::ActorError;
@@ -113,7 +113,7 @@ impl SegmentLifecycleContext for LifecycleReplicaContext<'_> {
     }
 }
 
-impl ReplicaState {
+impl ReplicaActor {
     /// Passes an event to the seal, compaction and retention logic and carries out its effects. An effect may call this again, directly or
     /// through Raft.
     pub(super) fn step_lifecycle(&mut self, event: Event) -> Result<(), ActorError> {

@@ -9,7 +9,7 @@ use millpond_core::limits;
 use millpond_core::shard::lifecycle::Event;
 use millpond_core::storage::snapshot_transfer::InstalledSnapshot;
 
-use super::ReplicaState;
+use super::ReplicaActor;
 use crate::context::messages::ReplicaMessage;
 use crate::runtime::supervision::ActorError;
 use crate::shards::transfer::fetcher::{SnapshotFetchReply, SnapshotFetcherMessage};
@@ -25,7 +25,7 @@ pub(super) struct PendingSnapshotFetch {
     started: bool,
 }
 
-impl ReplicaState {
+impl ReplicaActor {
     /// Handles a leader's snapshot offer. An offer that arrives during a transfer is kept in case that transfer fails.
     pub(super) fn snapshot_offered(&mut self, leader: ReplicaId, position: RaftPosition) {
         let started = self.snapshot_fetch.is_some_and(|copying| copying.started);

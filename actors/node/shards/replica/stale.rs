@@ -3,11 +3,11 @@
 use millpond_core::consensus::RaftRole;
 use millpond_core::limits;
 
-use super::ReplicaState;
+use super::ReplicaActor;
 use crate::context::messages::PreviewRefusal;
 use crate::shards::state_machine::StatePreview;
 
-impl ReplicaState {
+impl ReplicaActor {
     /// Returns the state as of the end of the Raft log. Its last entries are usually acknowledged writes, whose commit the replica did not
     /// hear of or did not store before a restart.
     pub(super) fn preview(&self) -> Result<StatePreview, PreviewRefusal> {

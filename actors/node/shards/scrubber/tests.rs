@@ -23,19 +23,13 @@ struct StubReplica;
 
 impl Actor for StubReplica {
     type Message = ReplicaMessage;
-    type Arguments = NodeContext;
-    type State = NodeContext;
+    type Arguments = ();
 
-    async fn pre_start(&self, _: &SelfRef<ReplicaMessage>, context: NodeContext) -> Result<NodeContext, ActorError> {
-        Ok(context)
+    async fn pre_start(_: &SelfRef<ReplicaMessage>, (): ()) -> Result<Self, ActorError> {
+        Ok(Self)
     }
 
-    async fn handle(
-        &self,
-        myself: &SelfRef<ReplicaMessage>,
-        message: ReplicaMessage,
-        _: &mut NodeContext,
-    ) -> Result<(), ActorError> {
+    async fn handle(&mut self, myself: &SelfRef<ReplicaMessage>, message: ReplicaMessage) -> Result<(), ActorError> {
         if let ReplicaMessage::Repaired(segments) = &message {
             myself.detail("serves", segments.iter().map(|segment| segment.bytes).sum::<u64>());
         } else if let ReplicaMessage::Seal { .. } = &message {
@@ -48,8 +42,8 @@ impl Actor for StubReplica {
 }
 
 fn actors(context: &NodeContext) -> Vec<ChildSpec> {
-    let (replica, here) = (context.state.shards().replica(SHARD).unwrap(), context.clone());
-    let stub = ChildSpec::new(&replica, RestartPolicy::ISOLATED, move || (StubReplica, here.clone()));
+    let replica = context.state.shards().replica(SHARD).unwrap();
+    let stub = ChildSpec::new::<StubReplica>(&replica, RestartPolicy::ISOLATED, || ());
     let dir = GroupDirQueue::default();
     vec![stub, scrubber_spec(context, SHARD, &dir), fetcher_spec(context, SHARD, &dir)]
 }

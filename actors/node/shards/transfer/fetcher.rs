@@ -91,9 +91,6 @@ impl Drop for SnapshotFetchReply {
     }
 }
 
-#[derive(Debug)]
-pub struct SnapshotFetcher;
-
 #[derive(Clone, Debug)]
 pub struct SnapshotFetcherArguments {
     pub shard: ShardId,
@@ -105,7 +102,7 @@ pub struct SnapshotFetcherArguments {
 }
 
 #[derive(Debug)]
-pub struct SnapshotFetcherState {
+pub struct SnapshotFetcher {
     myself: SelfRef<SnapshotFetcherMessage>,
     arguments: SnapshotFetcherArguments,
     /// The sequence number of the latest transfer since this actor started.
@@ -135,8 +132,8 @@ struct RunningSnapshotFetch {
 pub fn fetcher_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQueue) -> ChildSpec {
     let arguments =
         SnapshotFetcherArguments { shard, dir: dir.clone(), parts: GroupDirQueue::default(), context: context.clone() };
-    ChildSpec::new(&fetcher_address(context, shard), context.env.knobs.isolated, move || {
-        (SnapshotFetcher, arguments.clone())
+    ChildSpec::new::<SnapshotFetcher>(&fetcher_address(context, shard), context.env.knobs.isolated, move || {
+        arguments.clone()
     })
 }
 
@@ -148,39 +145,36 @@ pub fn fetcher_address(context: &NodeContext, shard: ShardId) -> ActorAddress<Sn
 impl Actor for SnapshotFetcher {
     type Message = SnapshotFetcherMessage;
     type Arguments = SnapshotFetcherArguments;
-    type State = SnapshotFetcherState;
 
     async fn pre_start(
-        &self,
         myself: &SelfRef<SnapshotFetcherMessage>,
         arguments: SnapshotFetcherArguments,
-    ) -> Result<SnapshotFetcherState, ActorError> {
-        Ok(SnapshotFetcherState { myself: myself.clone(), arguments, number: 0, running: None, waiting: None })
+    ) -> Result<Self, ActorError> {
+        Ok(Self { myself: myself.clone(), arguments, number: 0, running: None, waiting: None })
     }
 
     async fn handle(
-        &self,
+        &mut self,
         _: &SelfRef<SnapshotFetcherMessage>,
         message: SnapshotFetcherMessage,
-        state: &mut SnapshotFetcherState,
     ) -> Result<(), ActorError> {
         match message {
-            SnapshotFetcherMessage::Fetch { at_least, sources, reply } => state.request(at_least, sources, reply),
+            SnapshotFetcherMessage::Fetch { at_least, sources, reply } => self.request(at_least, sources, reply),
             SnapshotFetcherMessage::SlotAcquired(slot) => {
-                if let Some(running) = &mut state.running {
+                if let Some(running) = &mut self.running {
                     running.slot = Some(slot);
-                    state.tick();
+                    self.tick();
                 }
             }
             SnapshotFetcherMessage::IoEnded { number, event } => {
-                if number == state.number {
-                    state.advance(event);
+                if number == self.number {
+                    self.advance(event);
                 }
             }
             SnapshotFetcherMessage::Panicked(what) => return Err(format!("{what} panicked").into()),
             SnapshotFetcherMessage::Tick { number } => {
-                if number == state.number {
-                    state.tick();
+                if number == self.number {
+                    self.tick();
                 }
             }
         }
@@ -188,7 +182,7 @@ impl Actor for SnapshotFetcher {
     }
 }
 
-impl SnapshotFetcherState {
+impl SnapshotFetcher {
     fn request(&mut self, at_least: RaftIndex, mut sources: Vec<NodeId>, reply: SnapshotFetchReply) {
         sources.retain(|source| *source != self.arguments.context.env.node);
         sources.truncate(limits::TRANSFER_SOURCES_MAX);

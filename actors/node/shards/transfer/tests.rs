@@ -160,7 +160,7 @@ async fn node(
     assert!(handler.0.set(context.clone()).is_ok());
     let mut specs = context.links.specs(&context.env, &(handler as Arc<dyn PeerTrafficHandler>));
     specs.extend(actors(&context));
-    let root = spawn_root(&context.tree.register(ROOT, None), SupervisorActor, specs).await.unwrap();
+    let root = spawn_root::<SupervisorActor>(&context.tree.register(ROOT, None), specs).await.unwrap();
     Node { context, disk, _root: root }
 }
 

@@ -103,10 +103,6 @@ enum WalReply {
     Fetched(u64, Vec<RaftEntry>),
 }
 
-/// The actor that owns the node's WAL.
-#[derive(Debug)]
-pub struct WalWriter;
-
 pub struct WalWriterArguments {
     /// The WAL, recovered and synced.
     pub wal: Wal,
@@ -118,7 +114,8 @@ pub struct WalWriterArguments {
     pub metrics: Arc<WalMetrics>,
 }
 
-pub struct WalWriterState {
+/// The actor that owns the node's WAL.
+pub struct WalWriter {
     /// `None` while a group commit is running on the WAL thread.
     wal: Option<Wal>,
     waiting: VecDeque<WalWriterMessage>,
@@ -138,18 +135,13 @@ pub struct WalWriterState {
 impl Actor for WalWriter {
     type Message = WalWriterMessage;
     type Arguments = WalWriterArguments;
-    type State = WalWriterState;
 
-    async fn pre_start(
-        &self,
-        _: &SelfRef<WalWriterMessage>,
-        arguments: WalWriterArguments,
-    ) -> Result<WalWriterState, ActorError> {
+    async fn pre_start(_: &SelfRef<WalWriterMessage>, arguments: WalWriterArguments) -> Result<Self, ActorError> {
         let WalWriterArguments { wal, env, node_state, on_sync, metrics } = arguments;
         let (waiting, deferred, newest) = (VecDeque::new(), VecDeque::new(), BTreeMap::new());
         let (retry_scheduled, needs_space_check) = (false, false);
         let wal = Some(wal);
-        Ok(WalWriterState {
+        Ok(Self {
             wal,
             waiting,
             deferred,
@@ -164,17 +156,16 @@ impl Actor for WalWriter {
     }
 
     async fn handle(
-        &self,
+        &mut self,
         myself: &SelfRef<WalWriterMessage>,
         message: WalWriterMessage,
-        state: &mut WalWriterState,
     ) -> Result<(), ActorError> {
-        state.advance(myself, message);
+        self.advance(myself, message);
         Ok(())
     }
 }
 
-impl WalWriterState {
+impl WalWriter {
     fn advance(&mut self, myself: &SelfRef<WalWriterMessage>, message: WalWriterMessage) {
         match message {
             WalWriterMessage::Committed(committed) => self.committed(myself, *committed),

@@ -15,8 +15,12 @@ pub fn service(context: &NodeContext, wal: Wal) -> NodeService {
     let transfers = context.transfers.clone();
     let on_sync = Box::new(move |latency| transfers.record_wal_sync(latency));
     let arguments = Mutex::new(Some(WalWriterArguments { wal, env, node_state, on_sync, metrics }));
-    NodeService::new("log-writer").child(ChildSpec::new(&context.log_writer, RestartPolicy::NEVER, move || {
-        let arguments = arguments.lock().ok().and_then(|mut arguments| arguments.take());
-        (WalWriter, arguments.expect("the log writer is started only once"))
-    }))
+    NodeService::new("log-writer").child(ChildSpec::new::<WalWriter>(
+        &context.log_writer,
+        RestartPolicy::NEVER,
+        move || {
+            let arguments = arguments.lock().ok().and_then(|mut arguments| arguments.take());
+            arguments.expect("the log writer is started only once")
+        },
+    ))
 }

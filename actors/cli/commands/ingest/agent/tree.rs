@@ -67,7 +67,7 @@ impl AgentTree {
     /// Runs until a signal arrives, and then shuts down. Fails at once if `failure` completes or the supervisor gives up.
     pub(crate) async fn run_until(mut self, failure: impl Future<Output = anyhow::Error>) -> Result<()> {
         let address = self.handle.register(ROOT, None);
-        let mut root = spawn_root(&address, SupervisorActor, self.children).await.map_err(|error| anyhow!(error))?;
+        let mut root = spawn_root::<SupervisorActor>(&address, self.children).await.map_err(|error| anyhow!(error))?;
         tokio::select! {
             _ = self.signals.next() => {}
             error = failure => return Err(error),
