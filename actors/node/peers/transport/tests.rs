@@ -161,8 +161,7 @@ async fn run_command(
         ["bulk", peer] => drop(tokio::spawn(bulk(links.clone(), NodeId(peer.parse().unwrap())))),
         ["call", peer] => {
             let (body, began) = (Bytes::from(vec![3; 300_000]), Instant::now());
-            let answer =
-                links.call(NodeId(peer.parse().unwrap()), RpcMethod::Append, body, Duration::from_secs(1)).await;
+            let answer = links.call(NodeId(peer.parse().unwrap()), RpcMethod::Append, body, WAIT / 6).await;
             print_event(&answer.map_or_else(
                 |error| format!("call failed {error:?} after {:?}", began.elapsed()),
                 |body| format!("call answered {}", body.len()),
@@ -288,6 +287,13 @@ impl NodeProcess {
         }
     }
 
+    fn call_until_answered(&mut self, peer: u64) {
+        let began = Instant::now();
+        while self.ask(&format!("call {peer}"), "call") != "call answered 300000" {
+            assert!(began.elapsed() < WAIT, "the link to node {peer} did not recover");
+        }
+    }
+
     fn connected(&mut self, peer: u64) {
         self.wait_for_line(&format!("changed {peer} Connected"));
     }
@@ -404,8 +410,9 @@ fn paused_dialling_node_reconnects() {
     assert!(matches!(two.lines.recv_timeout(Duration::from_secs(4)), Err(RecvTimeoutError::Timeout)));
     one.signal(Signal::CONT);
     two.connected(1);
-    assert_eq!(two.ask("call 1", "call"), "call answered 300000");
-    assert_eq!(one.ask("call 2", "call"), "call answered 300000");
+    // The resumed node has heard nothing for seconds, so it may still replace its link, which ends the calls in flight.
+    two.call_until_answered(1);
+    one.call_until_answered(2);
 }
 
 #[test]
@@ -414,10 +421,7 @@ fn link_recovers_after_a_peer_link_or_connector_crash() {
     let (mut one, mut two) = pair(&addresses);
     for actor in ["peer-link-2", "connector"] {
         assert_eq!(one.ask(&format!("crash {actor}"), "crashed"), "crashed");
-        let began = Instant::now();
-        while one.ask("call 2", "call") != "call answered 300000" {
-            assert!(began.elapsed() < WAIT, "the link did not recover after {actor} crashed");
-        }
+        one.call_until_answered(2);
         assert_eq!(two.ask("call 1", "call"), "call answered 300000");
     }
 }
