@@ -191,22 +191,23 @@ pub async fn forget(context: &NodeContext, url: &BackupStoreUrl) -> Result<bool,
     let cluster = context.current_cluster().await?;
     let (mut locations, origins) = (recorded(&cluster)?, origins(&cluster, url)?);
     locations.retain(|location| url.is(location.value.url.as_str()));
-    // The store of the schedule only loses its writers. It stays in use, so an empty mount point must not pass for it.
-    let stays = is_scheduled(context, url) && Ownership::of_tier(context).is_supported();
-    // This comes first, so that the store is never unknown.
-    if let Some(location) = locations.first().filter(|_| stays && origins.is_empty()) {
-        let command = origin_command(location.value.url.clone(), context.config().cluster.name.as_str());
-        change_catalogue(context, command).await?;
-    }
     let is_known = !locations.is_empty() || !origins.is_empty();
-    for writer in BackupLocation::of_members(&cluster, url).iter().filter(|_| is_known && !stays) {
-        if let Some(origin) = origins.first() {
-            writer.ownership(context).reserve_for(&origin.value.owner).await?;
+    if is_scheduled(context, url) && Ownership::of_tier(context).is_supported() {
+        // It only loses its writers, and stays known throughout, so that an empty mount point does not pass for it.
+        if let Some(location) = locations.first().filter(|_| origins.is_empty()) {
+            let command = origin_command(location.value.url.clone(), context.config().cluster.name.as_str());
+            change_catalogue(context, command).await?;
         }
-        writer.ownership(context).release().await?;
-    }
-    for origin in origins.iter().filter(|_| !stays) {
-        change_catalogue(context, origin.remove()).await?;
+    } else if is_known {
+        for writer in BackupLocation::of_members(&cluster, url) {
+            if let Some(origin) = origins.first() {
+                writer.ownership(context).reserve_for(&origin.value.owner).await?;
+            }
+            writer.ownership(context).release().await?;
+        }
+        for origin in &origins {
+            change_catalogue(context, origin.remove()).await?;
+        }
     }
     for location in &locations {
         change_catalogue(context, location.remove()).await?;

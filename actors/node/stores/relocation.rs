@@ -20,7 +20,7 @@ use crate::backup::{locations, peer};
 use crate::context::state::LEADER_POLL;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::propose;
-use crate::runtime::env::store::ObjectStore;
+use crate::runtime::env::store::{ObjectStore, StoreErrorKind};
 use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError};
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, TierDirectory, TierLocation, directory_url};
@@ -66,10 +66,13 @@ impl StorageHandle {
         original: &dyn ObjectStore,
         (copy, url): (&dyn ObjectStore, &BackupStoreUrl),
     ) -> Outcome {
-        if let Ok(Ok(keys)) = timeout(limits::TIER_REQUEST_DEADLINE, original.check_keys()).await
-            && !keys.is_empty()
-            && copy.check_keys().await? != keys
-        {
+        let keys = match timeout(limits::TIER_REQUEST_DEADLINE, original.check_keys()).await {
+            Ok(Ok(keys)) => keys,
+            // A rotation that this node's key file missed.
+            Ok(Err(error)) if error.kind() == StoreErrorKind::Key => return Err(error.into()),
+            Ok(Err(_)) | Err(_) => Vec::new(),
+        };
+        if !keys.is_empty() && copy.check_keys().await? != keys {
             return Err(Refused(format!(
                 "the directory `keyring` of {url} differs from the original's; copy everything again"
             )));

@@ -26,9 +26,13 @@ async fn a_master_key_that_the_tier_or_a_copy_of_a_store_still_needs_is_not_drop
     copy_dir(&source.path("backups"), &source.path("copy"));
     fs::create_dir(source.path("mount")).unwrap();
     let [backups, copy, mount] = ["backups", "copy", "mount"].map(|name| url(&source.path(name)));
-    source.world.run(&["key", "add", &key]).await;
-    source.world.run(&["key", "rotate", "--key-file", &key, "--store", &backups]).await;
+    let newer = source.path("newer.key").display().to_string();
+    fs::copy(&key, &newer).unwrap();
+    source.world.run(&["key", "add", &newer]).await;
+    source.world.run(&["key", "rotate", "--key-file", &newer, "--store", &backups]).await;
 
+    source.assert_refused(&["move", &backups, &copy], "lacks master key 2").await;
+    fs::copy(&newer, &key).unwrap();
     source.assert_refused(&["move", &backups, &copy], "`keyring`").await;
     let status = source.world.run(&["key", "status", "--key-file", &key, "--store", &backups, "--store", &mount]).await;
     assert!(!status.contains("is not needed"), "{status}");
