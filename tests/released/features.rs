@@ -72,6 +72,16 @@ async fn everything_that_the_release_stored_is_served_before_and_after_the_upgra
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stricter_retention_waits_from_the_moment_that_the_upgrade_is_finished() {
+    let (world, _listener) = start().await;
+    let (file, node) = (world.dir.path().join("cluster.toml"), world.url(1));
+    world.run(&["upgrade", "finish", "--node", &node]).await;
+    fs::write(&file, format!("retention.age = '6M'\n{}", fs::read_to_string(&file).unwrap())).unwrap();
+    let reloaded = format!("{:?}", world.command(&["config", "reload", "--node", &node]).await);
+    assert!(reloaded.contains("undo the change before then"), "{reloaded}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn its_stores_are_marked_and_its_tier_can_be_attached_once_the_upgrade_is_finished() {
     let (mut world, _listener) = start().await;
     let (dir, node) = (world.dir.path().to_owned(), world.url(1));

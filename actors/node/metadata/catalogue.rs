@@ -66,6 +66,13 @@ pub(crate) async fn settle_rules(context: &NodeContext) -> Result<(), CatalogueE
     Ok(())
 }
 
+/// Records this node's settings, as the leader would in its next round.
+pub(crate) async fn record_first_settings(context: &NodeContext) -> Result<(), CatalogueError> {
+    context.current_cluster().await?;
+    record_settings(context, |settings| settings.limits_change(Recorder::Leader)).await?;
+    record_settings(context, |settings| settings.changes(Recorder::Leader)).await
+}
+
 /// Commits the commands that `decide` derives from this node's settings. After a conflict it decides again, because every node changes
 /// the same records just after a reload.
 pub(crate) async fn record_settings<C: IntoIterator<Item = ClusterCommand, IntoIter: Send>>(

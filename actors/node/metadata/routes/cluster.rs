@@ -30,6 +30,7 @@ use crate::http::common::params::parse_shard;
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes, path_param};
+use crate::metadata::catalogue::record_first_settings;
 use crate::metadata::leadership::transfer_leadership;
 use crate::metadata::placer;
 use crate::metadata::propose::{ProposeError, propose_command};
@@ -226,7 +227,13 @@ async fn finish_upgrade(context: NodeContext, request: Request) -> Result<Respon
         let why = format!("the upgrade cannot be finished: {}", report.waits.join(", "));
         return Err(RequestError::new(StatusCode::CONFLICT, why));
     }
-    forward_command(&context, ClusterCommand::RaiseLevel { level: upgrade.newest }, &[]).await
+    let has_records = context.state.cluster().version() >= ClusterVersion::RECOVERY;
+    let response = forward_command(&context, ClusterCommand::RaiseLevel { level: upgrade.newest }, &[]).await?;
+    // The first settings that are recorded do not wait, so they must be those from before a reload that follows.
+    if !has_records && let Err(error) = record_first_settings(&context).await {
+        tracing::warn!(%error, "cannot record the retention settings; the leader will");
+    }
+    Ok(response)
 }
 
 /// Starts the moves that the planner proposes, even if automatic rebalancing is off. The response lists the moves that were rejected.
