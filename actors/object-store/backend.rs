@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt, lchown};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -122,7 +122,13 @@ impl Backend {
         self.require_directory("write", name).await?;
         let options = PutOptions { attributes: self.attributes(is_encrypted), ..PutOptions::default() };
         let written = self.location.objects.put_opts(&self.path(name), bytes.into(), options).await;
-        written.map(drop).map_err(|error| self.error("write", name, &error))
+        written.map_err(|error| self.error("write", name, &error))?;
+        if let Some(root) = self.location.directory.clone() {
+            let name = name.to_owned();
+            // A file system that maps root to another user refuses this.
+            drop(blocking(move || give_to_owner(&root, &name)).await);
+        }
+        Ok(())
     }
 
     pub(crate) async fn start_multipart(
@@ -286,6 +292,20 @@ fn find_unfinished(root: &std::path::Path) -> io::Result<Vec<ListedObject>> {
         }
     }
     Ok(found)
+}
+
+/// Gives an object that root has written, and its directories, to the store's owner. A node could not remove it otherwise.
+fn give_to_owner(root: &std::path::Path, name: &str) -> io::Result<()> {
+    let (owner, mut path) = (std::fs::metadata(root)?, root.to_owned());
+    for part in name.split('/').take_while(|_| owner.uid() != 0) {
+        path.push(part);
+        match path.symlink_metadata()? {
+            found if found.is_symlink() => break,
+            found if found.uid() == 0 => lchown(&path, Some(owner.uid()), Some(owner.gid()))?,
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {

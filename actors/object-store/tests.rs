@@ -1,7 +1,7 @@
 //! Tests of stores in a directory. `tests/store.rs` has those that need an S3 server.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -408,4 +408,15 @@ fn an_error_document_is_reduced_to_its_code_and_message() {
         crate::failure::describe(&std::io::Error::other(document)),
         "403 Forbidden: SignatureDoesNotMatch: No match."
     );
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn what_root_writes_to_a_directory_belongs_to_its_owner() {
+    let fixture = Fixture::new();
+    chown(fixture.path("store"), Some(1234), Some(1234)).unwrap();
+    fixture.encrypted().put("a/b/c", Bytes::from_static(b"text")).await.unwrap();
+    for path in ["a", "a/b", "a/b/c", "keyring"].map(|name| fixture.object(name)).into_iter().chain(fixture.ring()) {
+        assert_eq!(path.metadata().unwrap().uid(), 1234, "{}", path.display());
+    }
 }

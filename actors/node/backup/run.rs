@@ -448,8 +448,10 @@ impl ShardBackup<'_> {
                     None => Some(upload(entry).await?),
                     earlier => earlier,
                 };
-                if let Some(copied) = copied.filter(|copied| self.previous.is_damaged(&copied.entry)) {
-                    self.store.unmark_damaged(&copied.entry).await?;
+                if let Some(copied) = copied.filter(|copied| self.previous.is_damaged(&copied.entry))
+                    && let Err(error) = self.store.unmark_damaged(&copied.entry).await
+                {
+                    tracing::warn!(%error, "a damaged segment was replaced, but every backup uploads it until its mark is gone");
                 }
                 uploaded.extend(copied.map(|copied| (entry.object(), copied)));
                 copied.map_or((entry, false, false), |copied| {
