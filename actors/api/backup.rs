@@ -164,10 +164,13 @@ pub struct ShardTierReport {
     pub shards: u32,
     /// The shard's bundles in the tier, in offset order.
     pub bundles: Vec<TierEntry>,
-    /// The reason why the tier must not be changed. It is checked only with `?check=true`.
+    /// The URLs of the backup stores that the cluster knows.
+    #[serde(default)]
+    pub backup_stores: Vec<String>,
+    /// The reason why the tier must not be changed. It is checked only with `?repair`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,
-    /// The name of an object that tells the tier from its older copies, if it has one. It is set only with `?check=true`.
+    /// The name of an object that tells the tier from its copies, if it has one. It is set only with `?repair`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub marker: Option<String>,
 }

@@ -84,7 +84,9 @@ pub enum SegmentError {
         range: DamagedRecordRange,
     },
     /// The file is corrupt outside its blocks, or does not match its manifest.
-    #[error("{file} is damaged: {part}. It must be copied from another replica")]
+    #[error(
+        "{file} is damaged: {part}. It must be copied from another replica, or in the tier, rebuilt by `millpond tier repair`"
+    )]
     Damaged {
         /// The path, relative to the data directory.
         file: String,

@@ -573,18 +573,29 @@ async fn a_copy_of_a_store_that_is_one_change_old_does_not_pass_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repair_writes_nothing_to_an_older_copy_of_the_tier() {
-    let source = Source::start(1, "1h").await;
-    let (other, markers) = (source.path("other"), |tier: &Path| files(&tier.join("owners"), ""));
-    copy_dir(&source.path("tier"), &other);
-    // The tier's description names the new backup store, and that change moves the marker on.
+async fn a_repair_takes_neither_a_copy_for_the_tier_nor_a_foreign_store_for_its_backups() {
+    let (source, stranger) = (Source::start(1, "1h").await, Source::start(1, "1h").await);
     source.back_up(1, "backups").await;
-    let newest = |tier: &Path| markers(tier).iter().map(|path| path.file_name().unwrap().to_owned()).max();
-    let has_moved = async || (newest(&source.path("tier")) > newest(&other)).then_some(()).ok_or_else(String::new);
-    wait_until("the tier has a newer marker", WAIT_TIMEOUT, has_moved).await;
+    stranger.back_up(1, "backups").await;
+    let (other, node) = (source.path("other"), source.world.url(1));
+    copy_dir(&source.path("tier"), &other);
     fs::remove_file(files(&other, ".blocks").remove(0)).unwrap();
-    let repair =
-        ["tier", "repair", &url(&other), "--from", &url(&source.path("backups")), "--node", &source.world.url(1)];
-    assert!(source.world.run_failing(&repair).await.contains("Mount it here"));
+    let [tier, copy, backups] = ["tier", "other", "backups"].map(|name| url(&source.path(name)));
+    let repair = ["tier", "repair", &copy, "--from", &backups, "--node", &node];
+    assert!(source.world.run_failing(&repair).await.contains("Mount the tier here"));
+    fs::rename(source.path("tier"), source.path("away")).unwrap();
+    assert!(source.world.run_failing(&repair).await.contains("create or mount it"), "the node cannot read its tier");
+    assert!(
+        source.world.run_failing(&[&repair[..], &["--dry-run"]].concat()).await.contains("only the copy is checked")
+    );
     assert!(files(&other, ".blocks").is_empty());
+
+    fs::rename(source.path("away"), source.path("tier")).unwrap();
+    fs::remove_file(files(&source.path("tier"), ".blocks").remove(0)).unwrap();
+    let foreign = url(&stranger.path("backups"));
+    let refusal = source
+        .world
+        .run_failing(&["tier", "repair", &tier, "--from", &foreign, "--accept-data-loss", "--node", &node])
+        .await;
+    assert!(refusal.contains("no backups of this cluster") && refusal.contains(&backups), "{refusal}");
 }

@@ -24,7 +24,7 @@ use crate::deletes::requests::DeleteError;
 use crate::maintenance::StorageHandle;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, record_settings, settle_rules};
 use crate::runtime::env::store::{ObjectStore, StoreError};
-use crate::stores::ownership::{Ownership, OwnershipError};
+use crate::stores::ownership::{Ownership, OwnershipError, TierUse};
 use crate::tier::TierDirectory;
 
 #[derive(Debug, thiserror::Error)]
@@ -109,23 +109,21 @@ impl StorageHandle {
         self.change((self.directory()? != directory).then(|| directory.store(cluster.catalogue()))).await
     }
 
-    /// Prepares for a repair of the tier, and returns the reason if there must be none.
-    pub async fn tier_refusal(&self) -> Option<String> {
-        if let Err(why) = self.writable_directory() {
-            return Some(why.to_string());
-        }
+    /// Prepares for a repair of the tier, which another process makes. Returns the marker by which that one recognizes the store.
+    /// For a change it is a new one, which no copy has.
+    async fn prepare_repair(&self, usage: TierUse) -> Result<Option<String>, String> {
+        self.writable_directory().map_err(|why| why.to_string())?;
         // The leader of the metadata group may be doing the same.
         let again = |_| async {
             drop(self.context.current_cluster().await);
             self.inherit_unread_deletes().await
         };
         if let Err(why) = self.inherit_unread_deletes().or_else(again).await {
-            return Some(format!("the node cannot apply the old cluster's delete requests yet: {why}"));
+            return Err(format!("the node cannot apply the old cluster's delete requests yet: {why}"));
         }
-        match Ownership::of_tier(&self.context).check(&*self.context.tier.store().await.ok()?).await {
-            Err(error @ OwnershipError::NotOwned { .. }) => Some(error.to_string()),
-            Ok(()) | Err(_) => None,
-        }
+        self.own_tier(usage).await.map_err(|why| why.to_string())?;
+        let store = self.context.tier.store().await.map_err(|why| why.to_string())?;
+        Ownership::of_tier(&self.context).newest_marker(&*store).await.map_err(|why| why.to_string())
     }
 
     /// Fails unless a store has every object that the shards list.

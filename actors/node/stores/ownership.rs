@@ -17,6 +17,13 @@ const TIER: &str = "tier";
 const MARKER_TEXT: &[u8] =
     b"Millpond recognizes this store by the objects in this directory. Keep them with the data.\n";
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TierUse {
+    Check,
+    /// A bundle is about to be listed, or objects to be removed or repaired.
+    Change,
+}
+
 /// Returns the directory of a cluster's markers in its tier.
 pub fn tier_markers(cluster: ClusterId) -> String {
     format!("{MARKERS_DIR}/{cluster}-{TIER}")
@@ -116,12 +123,10 @@ impl<'a> Ownership<'a> {
         }
     }
 
-    /// Returns the name of the newest marker in the store, or of the one that it is about to get.
-    pub async fn newest_marker(&self, store: &dyn ObjectStore) -> Option<String> {
-        let (claim, markers) = self.inspect(store).await.ok()?;
-        let claim = claim?.value;
-        let stored = markers.into_iter().max_by_key(|marker| marker.sequence).filter(|_| claim.is_marked());
-        Some(self.object(stored.unwrap_or(claim.marker)))
+    /// Returns the name of the newest marker in the store.
+    pub async fn newest_marker(&self, store: &dyn ObjectStore) -> Result<Option<String>, OwnershipError> {
+        let (_, markers) = self.inspect(store).await?;
+        Ok(markers.into_iter().max_by_key(|marker| marker.sequence).map(|marker| self.object(marker)))
     }
 
     fn known_claim(&self) -> Result<Option<Versioned<StoreClaim>>, UndecodableObject> {

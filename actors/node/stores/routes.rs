@@ -11,7 +11,7 @@ use millpond_core::storage::tier::TieredBundle;
 use serde::de::DeserializeOwned;
 
 use super::StoreChangeError;
-use super::ownership::Ownership;
+use super::ownership::{Ownership, TierUse};
 use crate::backup::{locations, peer};
 use crate::context::NodeContext;
 use crate::http::common::body::read_json_limited;
@@ -102,7 +102,7 @@ async fn move_store(storage: StorageHandle, request: Request) -> Result<Response
 
 async fn tier(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
     let (context, shard) = (&storage.context, path_param(&request, "shard"));
-    let checks = RequestParams::from_query(request.uri().query())?.get("check") == Some("true");
+    let params = RequestParams::from_query(request.uri().query())?;
     let (state, shards) = (context.state.cluster().borrow().clone(), context.state.shards().count());
     let directory = TierDirectory::of(&state).ok_or_else(|| unavailable("the cluster has not formed yet"))?.id;
     let shard = parse_shard(&shard, shards).map_err(|why| RequestError::new(StatusCode::NOT_FOUND, why))?;
@@ -111,15 +111,21 @@ async fn tier(storage: StorageHandle, request: Request) -> Result<Response, Requ
     let earlier = recoveries.iter().rev().flat_map(|recovery| [Some(recovery.predecessor), recovery.directory]);
     let mut others: Vec<_> = [state.id()].into_iter().chain(earlier).flatten().filter(|id| *id != directory).collect();
     others.dedup();
-    let marker = async { Ownership::of_tier(context).newest_marker(&*context.tier.store().await.ok()?).await };
+    let marker = match params.get("repair") {
+        None => Ok(None),
+        Some("check") => storage.prepare_repair(TierUse::Check).await,
+        Some("change") => storage.prepare_repair(TierUse::Change).await,
+        Some(_) => return Err(RequestError::bad_request("`repair` must be `check` or `change`")),
+    };
     let report = ShardTierReport {
         cluster: directory.to_string(),
         predecessors: others.iter().map(ToString::to_string).collect(),
         url: context.tier.url(),
         shards,
         bundles,
-        refusal: if checks { storage.tier_refusal().await } else { None },
-        marker: if checks { marker.await } else { None },
+        backup_stores: locations::known_urls(&state).map_err(unavailable)?.iter().map(ToString::to_string).collect(),
+        refusal: marker.as_ref().err().cloned(),
+        marker: marker.unwrap_or_default(),
     };
     Ok(json(StatusCode::OK, &report))
 }

@@ -69,19 +69,17 @@ async fn neither_another_cluster_nor_a_repair_encrypts_the_stores_of_a_cluster_w
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repair_writes_no_plaintext_to_a_tier_that_has_lost_its_key_ring() {
-    let (source, key) = encrypted().await;
+async fn a_repair_writes_nothing_to_a_tier_that_has_lost_its_key_ring() {
+    let (mut source, key) = encrypted().await;
     let [tier, backups] = ["tier", "backups"].map(|name| url(&source.path(name)));
     wait_until("a marker is encrypted", WAIT_TIMEOUT, async || {
         containing(&source.path("tier/owners"), "MPENC").pop().ok_or_else(String::new)
     })
     .await;
-    fs::remove_dir_all(source.path("tier/keyring")).unwrap();
-    let lost = files(&source.path("tier"), ".blocks").remove(0);
+    let ring = source.path("tier/keyring");
+    source.restart(|_, settings| lose(&ring, settings)).await;
+    let (lost, node) = (files(&source.path("tier"), ".blocks").remove(0), source.world.url(1));
     fs::remove_file(&lost).unwrap();
-    source
-        .world
-        .run(&["tier", "repair", &tier, "--from", &backups, "--key-file", &key, "--node", &source.world.url(1)])
-        .await;
-    assert!(fs::read(lost).unwrap().starts_with(b"\x89MPENC"));
+    let repair = ["tier", "repair", &tier, "--from", &backups, "--key-file", &key, "--node", &node];
+    assert!(source.world.run_failing(&repair).await.contains("keyring/") && !lost.exists());
 }

@@ -12,11 +12,10 @@ use millpond_core::limits;
 use millpond_core::recovery::description::{ClusterDescription, Description, current_name, epoch_prefix};
 use tokio::time::{Instant, timeout};
 
-use super::sweep::TierUse;
 use crate::backup::{locations, retention_entry};
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{Backoff, Job, JobError, Worker};
-use crate::stores::ownership::Ownership;
+use crate::stores::ownership::{Ownership, TierUse};
 use crate::tier::FormerTier;
 use crate::tier::descriptions::{Descriptions, unless_damaged};
 

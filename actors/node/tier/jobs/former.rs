@@ -14,12 +14,11 @@ use millpond_core::recovery::foreign_deletes;
 use millpond_core::time::nanos;
 use tokio::time::timeout;
 
-use super::sweep::TierUse;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::metadata::catalogue::change_catalogue;
-use crate::stores::ownership::Ownership;
+use crate::stores::ownership::{Ownership, TierUse};
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, copies_dir};
 

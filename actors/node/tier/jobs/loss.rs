@@ -16,13 +16,13 @@ use millpond_core::storage::segment_list::ListEntry;
 use millpond_core::storage::tier::{TieredBundle, shard_prefix};
 use serde::{Deserialize, Serialize};
 
-use super::sweep::TierUse;
 use super::upload::Upload;
 use crate::deletes::rewrite::SegmentFile;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
 use crate::metadata::catalogue::{CatalogueError, change_catalogue};
 use crate::runtime::env::store::StoreErrorKind;
+use crate::stores::ownership::TierUse;
 use crate::tier::Tier;
 use crate::tier::descriptions::described;
 

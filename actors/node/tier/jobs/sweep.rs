@@ -20,14 +20,7 @@ use super::describer::Destination;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
-use crate::stores::ownership::{Ownership, OwnershipError, check_adopted};
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TierUse {
-    Check,
-    /// A bundle is about to be listed, or objects to be removed.
-    Change,
-}
+use crate::stores::ownership::{Ownership, OwnershipError, TierUse, check_adopted};
 
 impl StorageHandle {
     /// Returns the cluster's directory in the tier, unless the settings alone forbid changing it.
@@ -46,7 +39,7 @@ impl StorageHandle {
     }
 
     /// Fails unless this cluster owns the tier. It is claimed only once its URL is recorded, so that a wrong one can be corrected until then.
-    pub(super) async fn own_tier(&self, usage: TierUse) -> Result<(), JobError> {
+    pub(crate) async fn own_tier(&self, usage: TierUse) -> Result<(), JobError> {
         let (context, tier) = (&self.context, &self.context.tier);
         self.writable_directory()?;
         let ownership = Ownership::of_tier(context);

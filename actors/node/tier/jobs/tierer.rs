@@ -13,11 +13,11 @@ use millpond_core::shard::TierPolicy;
 use millpond_core::storage::segment_list::ListEntry;
 use tokio::time::Instant;
 
-use super::sweep::{Sweeper, TierUse};
+use super::sweep::Sweeper;
 use crate::maintenance::job::{Backoff, Job, JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::shards::compaction_policy;
-use crate::stores::ownership::Ownership;
+use crate::stores::ownership::{Ownership, TierUse};
 
 #[derive(Debug, Default)]
 pub(crate) struct Tierer {

@@ -23,7 +23,6 @@ use millpond_core::storage::tier::{self, Fetched, TailLengths, TieredBundle, Tie
 use millpond_core::{limits, mutant};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::sweep::TierUse;
 use crate::deletes::rewrite::{self, SegmentFile};
 use crate::maintenance::control::propose_locally;
 use crate::maintenance::job::{JobError, Worker};
@@ -31,6 +30,7 @@ use crate::maintenance::metrics::StorageMetrics;
 use crate::maintenance::report::ProbeTier;
 use crate::metadata::catalogue::change_catalogue;
 use crate::shards::state_machine::{self, IndexedBlocks, StateMachineError};
+use crate::stores::ownership::TierUse;
 use crate::tier::TierLocation;
 
 /// An upload in progress.

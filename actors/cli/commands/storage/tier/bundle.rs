@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use millpond_actors::backup::store::{BackupStore, BackupStoreError};
 use millpond_actors::tier::jobs::upload::segment_object;
-use millpond_core::backup::{BackupSegmentEntry, describe_tier_object};
+use millpond_core::backup::{BackupManifest, BackupSegmentEntry, describe_tier_object};
 use millpond_core::entry::{SegmentMeta, segment_offsets};
 use millpond_core::id::{ClusterId, Offset};
 use millpond_core::storage::segment::Segment;
@@ -81,6 +81,23 @@ impl Stores {
         Ok(())
     }
 
+    /// Returns true if the backup store has a backup of this cluster, or any backup if the cluster knows the store.
+    pub(super) async fn has_backups(&self, is_known: bool) -> Result<bool> {
+        let Some(backups) = &self.backups else { return Ok(false) };
+        for id in backups.backups().await?.iter().rev() {
+            if is_known || self.own_manifest(backups, id).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn own_manifest(&self, backups: &BackupStore, id: &str) -> Result<Option<BackupManifest>> {
+        Ok(unless_damaged(backups.manifest(id).await)?.filter(|manifest| {
+            manifest.cluster() == self.cluster || self.predecessors.contains(&manifest.cluster().to_string())
+        }))
+    }
+
     /// Returns the bundle's directory and the names in it.
     async fn list(&self, bundle: &TieredBundle) -> Result<(String, Vec<String>)> {
         let dir = format!("{}/{}", shard_prefix(bundle.shard), bundle.entry.dir());
@@ -105,7 +122,7 @@ impl Stores {
             None => match self.rebuild_index(bundle).await? {
                 Some((segments, index)) => (segments, Some(index)),
                 None => {
-                    let why = "their index is lost, and neither the tier nor a backup has all of its segments";
+                    let why = "their index is lost, and neither the tier nor a backup has all of its segments; a restore may still have some";
                     return Ok(Findings { lost: vec![(bundle.meta().span, why)], ..findings });
                 }
             },
@@ -182,9 +199,7 @@ impl Stores {
         id: &str,
         bundle: &TieredBundle,
     ) -> Result<BTreeMap<Offset, SegmentMeta>> {
-        let manifest = unless_damaged(backups.manifest(id).await)?.filter(|manifest| {
-            manifest.cluster() == self.cluster || self.predecessors.contains(&manifest.cluster().to_string())
-        });
+        let manifest = self.own_manifest(backups, id).await?;
         let shard =
             manifest.and_then(|manifest| manifest.shards.into_iter().find(|shard| shard.shard == bundle.shard.0));
         let (Some(shard), span) = (shard, bundle.meta().span) else { return Ok(BTreeMap::new()) };

@@ -17,7 +17,6 @@ use millpond_actors::stores::ownership::MARKERS_DIR;
 use millpond_api::backup::{AcceptLossRequest, ShardTierReport};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ClusterId, ShardId};
-use millpond_core::limits::TIER_OWNER_RETRY;
 use millpond_core::storage::tier::TieredBundle;
 use millpond_core::time::to_rfc3339;
 use millpond_store::{Profile, Store, StoreErrorKind, StoreOptions};
@@ -27,11 +26,10 @@ use super::backup::{ProgressReporter, store_argument};
 use crate::cluster::admin::{ClusterChangeProgress, post, wait};
 use crate::commands::{NodesArgs, fetch_json, pluralize};
 
-const CHECK_PATH: &str = "/api/v1/shards/0/tier?check=true";
 /// How long the cluster may take to rewrite one bundle.
 const REWRITE_TIMEOUT: Duration = Duration::from_secs(1_800);
-/// How long the nodes may take to mark a tier that was just adopted.
-const MARK_TIMEOUT: Duration = TIER_OWNER_RETRY.saturating_mul(3);
+/// How long a network file system may hide a new marker from this host.
+const MARK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Check and repair the tier, the object store that holds old segments
 #[derive(ClapArgs, Debug)]
@@ -80,16 +78,13 @@ struct RepairArgs {
 }
 
 pub(crate) async fn run(Args { command: Command::Repair(args) }: Args) -> Result<ExitCode> {
-    let first: ShardTierReport = fetch_json(&args.nodes, CHECK_PATH).await?;
-    if let Some(why) = first.refusal.as_ref().filter(|_| !args.dry_run) {
-        bail!("{why}");
-    }
+    let first = prepare(&args, if args.dry_run { "check" } else { "change" }).await?;
+    let stores = open(&args, &first).await?;
     let mut bundles = Vec::new();
     for shard in (0..first.shards).map(ShardId) {
         bundles
             .extend(listing(&args.nodes, shard).await?.bundles.into_iter().map(|entry| TieredBundle { shard, entry }));
     }
-    let stores = open(&args, &first).await?;
     let mut progress = ProgressReporter::new("tier repair");
     let outcome = repair_all(&args, &stores, &bundles, &mut progress).await;
     progress.end();
@@ -105,11 +100,28 @@ pub(crate) async fn run(Args { command: Command::Repair(args) }: Args) -> Result
         let records = pluralize(lost, "records");
         ensure!(
             args.accept_data_loss,
-            "{records} cannot be recovered; try another backup store with --from, or give them up with --accept-data-loss"
+            "{records} cannot be recovered; try another backup store with --from{}, or give them up with --accept-data-loss",
+            known_stores(&first)
         );
         say!("gave up at most {records}")?;
     }
     Ok(if args.dry_run && rebuilt > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+/// Asks the node whether the tier may be repaired, and by which marker it is recognized. A dry run is only warned.
+async fn prepare(args: &RepairArgs, usage: &str) -> Result<ShardTierReport> {
+    let report: ShardTierReport = fetch_json(&args.nodes, &format!("/api/v1/shards/0/tier?repair={usage}")).await?;
+    match report.refusal.as_ref().filter(|_| report.url.is_some()) {
+        Some(why) if args.dry_run => eprintln!("warning: {why}"),
+        Some(why) => bail!("{why}"),
+        None => {}
+    }
+    Ok(report)
+}
+
+fn known_stores(report: &ShardTierReport) -> String {
+    let stores = report.backup_stores.join(", ");
+    if stores.is_empty() { stores } else { format!(" (the cluster knows {stores})") }
 }
 
 async fn listing(nodes: &NodesArgs, shard: ShardId) -> Result<ShardTierReport> {
@@ -159,24 +171,23 @@ async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
     // A shared directory may have another path on this host, but a mistyped URL or a mount point must not get a copy of the whole tier.
     let is_tier = used == args.url.as_str() || !tier.list(&report.cluster).await?.is_empty();
     ensure!(is_tier, "{} has no object of this cluster, whose tier is {used}", args.url);
-    // The marker moves on with every change, so the node is asked again.
+    if args.dry_run && !args.url.is(used) {
+        eprintln!("warning: the cluster's tier is {used}; if {} is a copy, only the copy is checked", args.url);
+    }
     let has = async |marker: &Option<String>| {
         let Some((dir, name)) = marker.as_deref().and_then(|marker| marker.rsplit_once('/')) else { return Ok(false) };
         anyhow::Ok(tier.list(dir).await?.iter().any(|object| object.name == name))
     };
-    if report.marker.is_some() && !has(&report.marker).await? {
-        let is_same = async || {
-            let report: ShardTierReport = fetch_json(&args.nodes, CHECK_PATH).await?;
-            let why = format!(
-                "{} lacks the newest marker of the cluster's tier, {used}. Mount it here, or correct the URL or --node",
-                args.url
-            );
-            Ok(if has(&report.marker).await? {
-                ClusterChangeProgress::Done(String::new())
-            } else {
-                ClusterChangeProgress::Wait(why)
-            })
-        };
+    let why = format!(
+        "{} lacks the marker that the node sees in {used}. Mount the tier here, or correct the URL or --node",
+        args.url
+    );
+    let is_same = async || {
+        // The marker moves on with every change, so the node is asked again.
+        let is_same = has(&report.marker).await? || has(&prepare(args, "check").await?.marker).await?;
+        Ok(if is_same { ClusterChangeProgress::Done(String::new()) } else { ClusterChangeProgress::Wait(why.clone()) })
+    };
+    if report.marker.is_some() {
         wait(Some(MARK_TIMEOUT), is_same).await?;
     }
     // The nodes could not read it if a repair encrypted it.
@@ -184,14 +195,18 @@ async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
         tier = open(None)?;
     }
     let backups = args.from.as_ref().map(|url| BackupStore::open(url, args.key_file.clone())).transpose()?;
-    if let Some((url, store)) = args.from.as_ref().zip(backups.as_ref())
-        && store.backups().await?.is_empty()
+    let stores = Stores { cluster, predecessors: report.predecessors.clone(), tier, backups, is_dry_run: args.dry_run };
+    if let Some(url) = &args.from
+        && !stores.has_backups(report.backup_stores.iter().any(|known| url.is(known))).await?
     {
-        let why = format!("{url} has no backups; check its mount. If they are lost, leave out --from");
+        let why = format!(
+            "{url} has no backups of this cluster; check its mount and --from{}. If they are lost, leave out --from",
+            known_stores(report)
+        );
         ensure!(!args.accept_data_loss, "{why}");
         eprintln!("warning: {why}");
     }
-    Ok(Stores { cluster, predecessors: report.predecessors.clone(), tier, backups, is_dry_run: args.dry_run })
+    Ok(stores)
 }
 
 /// Returns the numbers of rebuilt objects and of unrecoverable records.
