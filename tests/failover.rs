@@ -128,6 +128,21 @@ async fn a_change_that_may_have_arrived_is_sent_again_only_if_it_is_repeatable()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_change_is_left_with_a_silent_node_to_be_applied_when_it_wakes() {
+    let world = TestCluster::start(1, "").await;
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (url, change) = (format!("http://{}", silent.local_addr().unwrap()), "tenant set acme --retention 1h");
+    let both = format!("{url},{}", world.url(1));
+    let (alone, _) = tokio::join!(run(&url, change), succeed(&both, change));
+    assert!(alone.code == 1 && !alone.errors.contains("may still"), "{}", alone.errors);
+
+    silent.set_nonblocking(true).unwrap();
+    let kept = silent.incoming().map_while(Result::ok).map(|request| std::io::read_to_string(request).unwrap());
+    let kept: Vec<String> = kept.collect();
+    assert!(kept.len() == 2 && kept.iter().all(|request| request.starts_with("GET /livez")), "{kept:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_in_no_cluster_does_not_answer_for_one() {
     let (world, mut unformed) = (TestCluster::start(1, "").await, TestCluster::prepare(3, ""));
     unformed.cluster.node(1).start().unwrap();

@@ -83,15 +83,12 @@ impl ClusterClient {
 
     /// Returns the first successful response. An error response that every node would send is a [`Refusal`].
     pub(crate) async fn send(&self, request: &Request<'_>) -> Result<HttpResponse> {
-        // After a failed attempt, a removal cannot tell whether there was anything to remove. So it starts at a node that is up.
-        let is_removal = request.method == Method::DELETE && request.policy == Policy::Repeatable;
-        if is_removal && self.has_several_nodes() {
-            let probe = Request::get("/livez");
-            drop(self.run(Policy::Read, Duration::ZERO, |node| self.exchange(node, &probe)).await);
-        }
         let outcome = self.run(request.policy, self.patience, |node| self.send_to(node, request)).await;
-        if is_removal && self.is_outcome_unknown() {
+        if self.is_outcome_unknown() && request.method == Method::DELETE && request.policy == Policy::Repeatable {
             eprintln!("a response was lost, so it is unknown whether there was anything to remove; check the name");
+        }
+        if self.is_outcome_unknown() && outcome.is_ok() {
+            eprintln!("warning: a node that did not answer may apply this change again later, over newer ones");
         }
         outcome
     }
@@ -143,7 +140,7 @@ impl ClusterClient {
             let first = self.current.load(Relaxed);
             for (index, node) in self.nodes.iter().enumerate().cycle().skip(first).take(self.nodes.len()) {
                 let is_last = failures.len() + 1 == self.nodes.len();
-                let outcome = if is_last { attempt(node).await } else { self.guard(policy, node, attempt(node)).await };
+                let outcome = self.guard(policy, (node, is_last), attempt(node)).await;
                 if matches!(outcome, Ok(_) | Err(Failure::Refused(_))) {
                     self.is_unproven.store(false, Relaxed);
                 }
@@ -165,15 +162,24 @@ impl ClusterClient {
         }
     }
 
-    /// Runs an attempt for which another node could stand in.
+    /// Runs an attempt. Unless the node is the last one, another can stand in for it.
     async fn guard<T>(
         &self,
         policy: Policy,
-        node: &str,
+        (node, is_last): (&str, bool),
         attempt: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        let probe = Request::get("/livez");
-        let probe = || timeout(REQUEST_TIMEOUT, self.exchange(node, &probe));
+        let livez = Request::get("/livez");
+        let probe = || timeout(REQUEST_TIMEOUT, self.exchange(node, &livez));
+        // A proxy keeps a change for a frozen node, which would later apply it over newer ones. The last node only has to answer.
+        let failure = match policy {
+            Policy::Read => None,
+            _ if is_last => self.exchange(node, &livez).await.err().filter(|it| matches!(it, Failure::TimedOut(_))),
+            _ => probe().await.unwrap_or_else(|_| Err(Failure::abandoned(node, REQUEST_TIMEOUT))).err(),
+        };
+        if let Some(failure) = failure {
+            return Err(Failure::Unsent(failure.reason().to_owned()));
+        }
         // A query may take a minute, so only a second request tells a slow one from a frozen node.
         let silence = async {
             sleep(PROBE_INTERVAL).await;
@@ -181,18 +187,10 @@ impl ClusterClient {
                 sleep(PROBE_INTERVAL).await;
             }
         };
-        match policy {
-            Policy::Read | Policy::Repeatable => tokio::select! {
-                biased;
-                outcome = attempt => outcome,
-                () = silence => Err(Failure::abandoned(node, REQUEST_TIMEOUT)),
-            },
-            // The only attempt must not be spent on a node that is down.
-            Policy::Unrepeatable => {
-                let alive = probe().await.unwrap_or_else(|_| Err(Failure::abandoned(node, REQUEST_TIMEOUT)));
-                alive.map_err(|failure| Failure::Unsent(failure.reason().to_owned()))?;
-                attempt.await
-            }
+        tokio::select! {
+            biased;
+            outcome = attempt => outcome,
+            () = silence, if !is_last && policy != Policy::Unrepeatable => Err(Failure::abandoned(node, REQUEST_TIMEOUT)),
         }
     }
 

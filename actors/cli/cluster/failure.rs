@@ -85,7 +85,8 @@ impl Refusal {
         let text = response.text().lines().map(escaped).collect::<Vec<_>>().join("\n");
         let message = match position.zip(request.query).and_then(|(at, query)| mark_error_position(at, query)) {
             Some(marker) => format!("{text}\n{marker}"),
-            None if text.is_empty() => format!("{node}: {status}"),
+            // Markup is the error page of a proxy.
+            None if text.is_empty() || text.starts_with('<') => format!("{node}: {status}"),
             None if request.is_command => text,
             None => format!("{node}: {status}: {text}"),
         };

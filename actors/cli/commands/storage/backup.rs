@@ -159,7 +159,7 @@ pub(crate) fn store_argument(text: &str) -> Result<BackupStoreUrl, String> {
     // A mistyped URL, such as `s3:/bucket`, must not become a directory.
     let is_path = text.starts_with(['/', '.']) || !text.is_empty() && !text.contains(':');
     let url = if is_path { format!("file://{}", normalized(text.as_ref()).display()) } else { text.to_owned() };
-    BackupStoreUrl::try_from(url)
+    BackupStoreUrl::try_from(url).map_err(|why| format!("{why}; a path with a colon must begin with `/` or `./`"))
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
