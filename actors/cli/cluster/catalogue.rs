@@ -7,6 +7,16 @@ use super::Request;
 use super::query::QUERY_TIMEOUT;
 use crate::commands::{NodesArgs, TenantScopedNodesArgs};
 
+/// The options that the commands for a tenant's objects share.
+#[derive(clap::Args, Debug)]
+pub(crate) struct ObjectArgs {
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) nodes: TenantScopedNodesArgs,
+}
+
 pub(crate) async fn read<T: DeserializeOwned>(nodes: &NodesArgs, path: &str) -> Result<T> {
     nodes.connect(QUERY_TIMEOUT)?.with_retries().json(&Request::get(path)).await
 }

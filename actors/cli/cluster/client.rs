@@ -172,10 +172,10 @@ impl ClusterClient {
         let livez = Request::get("/livez");
         let probe = || timeout(REQUEST_TIMEOUT, self.exchange(node, &livez));
         // A proxy keeps a change for a frozen node, which would later apply it over newer ones. The last node only has to answer.
-        let failure = match policy {
-            Policy::Read => None,
-            _ if is_last => self.exchange(node, &livez).await.err().filter(|it| matches!(it, Failure::TimedOut(_))),
-            _ => probe().await.unwrap_or_else(|_| Err(Failure::abandoned(node, REQUEST_TIMEOUT))).err(),
+        let failure = match (policy == Policy::Read, is_last) {
+            (true, _) => None,
+            (false, true) => self.exchange(node, &livez).await.err().filter(|it| matches!(it, Failure::TimedOut(_))),
+            (false, false) => probe().await.unwrap_or_else(|_| Err(Failure::abandoned(node, REQUEST_TIMEOUT))).err(),
         };
         if let Some(failure) = failure {
             return Err(Failure::Unsent(failure.reason().to_owned()));

@@ -60,11 +60,8 @@ struct CreateArgs {
     /// Change the query if the feed exists
     #[arg(long)]
     replace: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    nodes: TenantScopedNodesArgs,
+    common: catalogue::ObjectArgs,
 }
 
 /// List the feeds of the tenants that you may read
@@ -74,11 +71,8 @@ struct CreateArgs {
 
 Exit codes: 0 success, 1 failure, 2 usage error."#)]
 struct ListArgs {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    nodes: TenantScopedNodesArgs,
+    common: catalogue::ObjectArgs,
 }
 
 /// Delete a feed. Its records stay
@@ -93,11 +87,8 @@ struct DeleteArgs {
     /// The feed's name
     #[arg(value_parser = name_argument)]
     name: String,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    nodes: TenantScopedNodesArgs,
+    common: catalogue::ObjectArgs,
 }
 
 /// A valid name needs no escaping in a URL.
@@ -107,16 +98,17 @@ fn name_argument(text: &str) -> Result<String, String> {
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     match args.command {
-        Command::Create(CreateArgs { name, query, replace, json, nodes }) => {
+        Command::Create(CreateArgs { name, query, replace, common }) => {
             let body = serde_json::to_value(FeedRequest { query, replace })?;
-            let change = change(&nodes, &Request::json(Method::PUT, &format!("{FEEDS_PATH}/{name}"), &body)).await?;
+            let change =
+                change(&common.nodes, &Request::json(Method::PUT, &format!("{FEEDS_PATH}/{name}"), &body)).await?;
             let outcome = if change.changed { "stored the" } else { "unchanged: the" };
-            change.report(json, &format!("{outcome} {}", change.object()))?;
+            change.report(common.json, &format!("{outcome} {}", change.object()))?;
         }
-        Command::Delete(DeleteArgs { name, json, nodes }) => {
-            let change = change(&nodes, &Request::delete(&format!("{FEEDS_PATH}/{name}"))).await?;
+        Command::Delete(DeleteArgs { name, common }) => {
+            let change = change(&common.nodes, &Request::delete(&format!("{FEEDS_PATH}/{name}"))).await?;
             let outcome = if change.changed { "deleted the" } else { "unchanged: there is no" };
-            change.report(json, &format!("{outcome} {}", change.object()))?;
+            change.report(common.json, &format!("{outcome} {}", change.object()))?;
         }
         Command::List(args) => list(&args).await?,
     }
@@ -141,8 +133,8 @@ impl StoredChange for FeedChange {
 }
 
 async fn list(args: &ListArgs) -> Result<()> {
-    let list: FeedList = catalogue::read(&args.nodes.nodes_with_tenant(), FEEDS_PATH).await?;
-    if args.json {
+    let list: FeedList = catalogue::read(&args.common.nodes.nodes_with_tenant(), FEEDS_PATH).await?;
+    if args.common.json {
         return print_json(&list);
     }
     if list.feeds.is_empty() {

@@ -11,7 +11,7 @@ use millpond_api::kafka::{
 };
 
 use crate::cluster::{Request, catalogue};
-use crate::commands::{TenantScopedNodesArgs, pluralize, url_query};
+use crate::commands::{pluralize, url_query};
 use crate::output::escape::{escaped, print_json};
 use crate::output::table::ColumnAlignment::{Left, Right};
 use crate::output::table::{Table, or_dash};
@@ -52,11 +52,8 @@ A lag that cannot be counted within five seconds is shown as unknown. `millpond 
 
 Exit codes: 0 success, even if a lag is unknown, 1 failure, 2 usage error."#)]
 struct ListArgs {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    nodes: TenantScopedNodesArgs,
+    common: catalogue::ObjectArgs,
 }
 
 /// Show a group's members, and the lag of each partition
@@ -70,11 +67,8 @@ Exit codes: 0 success, even if a lag is unknown, 1 no such group or a failure, 2
 struct ShowArgs {
     /// The consumers' `group.id`
     name: String,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    nodes: TenantScopedNodesArgs,
+    common: catalogue::ObjectArgs,
 }
 
 /// Delete the committed offsets of a group that has no members
@@ -92,19 +86,16 @@ struct DeleteArgs {
     /// The selector of the consumers' tokens, if they have one, exactly as `group list` prints it
     #[arg(long)]
     selector: Option<String>,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    nodes: TenantScopedNodesArgs,
+    common: catalogue::ObjectArgs,
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     match args.command {
-        Command::List(ListArgs { json, nodes }) => report(&nodes, GROUPS_PATH, json, print_list).await?,
-        Command::Show(ShowArgs { name, json, nodes }) => {
+        Command::List(ListArgs { common }) => report(&common, GROUPS_PATH, print_list).await?,
+        Command::Show(ShowArgs { name, common }) => {
             let path = format!("{GROUP_PATH}{}", url_query(&[("name", &name)]));
-            report(&nodes, &path, json, print_details).await?;
+            report(&common, &path, print_details).await?;
         }
         Command::Delete(args) => delete(&args).await?,
     }
@@ -114,21 +105,17 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 async fn delete(args: &DeleteArgs) -> Result<()> {
     let query = url_query(&[("name", &args.name), ("selector", args.selector.as_deref().unwrap_or_default())]);
     let path = format!("{GROUP_PATH}{query}");
-    let (deleted, _): (DeletedGroup, _) = catalogue::change(&args.nodes, &Request::delete(&path), "the group").await?;
-    if args.json {
+    let (deleted, _): (DeletedGroup, _) =
+        catalogue::change(&args.common.nodes, &Request::delete(&path), "the group").await?;
+    if args.common.json {
         return print_json(&deleted);
     }
     Ok(say!("deleted the group {} of tenant {}", escaped(&deleted.name), escaped(&deleted.tenant))?)
 }
 
-async fn report(
-    nodes: &TenantScopedNodesArgs,
-    path: &str,
-    json: bool,
-    print: fn(&[GroupReport]) -> io::Result<()>,
-) -> Result<()> {
-    let list: GroupList = catalogue::read(&nodes.nodes_with_tenant(), path).await?;
-    if json {
+async fn report(args: &catalogue::ObjectArgs, path: &str, print: fn(&[GroupReport]) -> io::Result<()>) -> Result<()> {
+    let list: GroupList = catalogue::read(&args.nodes.nodes_with_tenant(), path).await?;
+    if args.json {
         return print_json(&list);
     }
     if let Some(why) = &list.members_unknown {

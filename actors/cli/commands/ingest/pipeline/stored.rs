@@ -31,11 +31,8 @@ Exit codes: 0 every node uses the pipeline, 1 an invalid file, a failure or a no
 pub(super) struct ApplyArgs {
     /// The pipeline, or `-` for standard input
     file: PathBuf,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    nodes: TenantScopedNodesArgs,
+    common: catalogue::ObjectArgs,
 }
 
 /// Delete the tenant's pipeline, so that records are stored as they are sent
@@ -47,11 +44,8 @@ To keep a copy, first run `millpond pipeline show`.
 
 Exit codes: 0 no node uses a pipeline for the tenant, 1 a failure or a node that has not confirmed, 2 usage error."#)]
 pub(super) struct DeleteArgs {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    nodes: TenantScopedNodesArgs,
+    common: catalogue::ObjectArgs,
 }
 
 /// Print the tenant's pipeline, as a file for `apply`
@@ -101,15 +95,15 @@ impl StoredChange for PipelineChange {
 
 pub(super) async fn apply(args: &ApplyArgs) -> Result<()> {
     let PipelineFile { source, pipeline } = PipelineFile::read(&args.file)?;
-    let change = change(&args.nodes, &Request::new(Method::PUT, PIPELINE_PATH, source.into())).await?;
+    let change = change(&args.common.nodes, &Request::new(Method::PUT, PIPELINE_PATH, source.into())).await?;
     let outcome = if change.changed { "stored the pipeline of" } else { "unchanged: the pipeline of" };
-    change.report(args.json, &format!("{outcome} tenant {} ({})", escaped(&change.tenant), describe(&pipeline)))
+    change.report(args.common.json, &format!("{outcome} tenant {} ({})", escaped(&change.tenant), describe(&pipeline)))
 }
 
 pub(super) async fn delete(args: &DeleteArgs) -> Result<()> {
-    let change = change(&args.nodes, &Request::delete(PIPELINE_PATH)).await?;
+    let change = change(&args.common.nodes, &Request::delete(PIPELINE_PATH)).await?;
     let outcome = if change.changed { "deleted the pipeline of" } else { "unchanged: there is no pipeline for" };
-    change.report(args.json, &format!("{outcome} tenant {}", escaped(&change.tenant)))
+    change.report(args.common.json, &format!("{outcome} tenant {}", escaped(&change.tenant)))
 }
 
 pub(super) async fn show(args: &ShowArgs) -> Result<()> {

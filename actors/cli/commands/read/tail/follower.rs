@@ -4,12 +4,14 @@
 //! record is lost or repeated. Nodes of release 0.1.0 or earlier have no positions; with them, the tail resumes by time and says so.
 
 use std::convert::Infallible;
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Error, Result, anyhow};
 use millpond_client::credentials::Credentials;
 use millpond_core::limits::{TAIL_HEARTBEAT, TAIL_RECORDS_PER_FRAME};
 use millpond_core::time::to_rfc3339;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
 use super::connection::{Connection, TailError};
@@ -26,7 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The most existing records to request in the first frame. Longer history is read in pages.
 const HISTORY_RECORDS: u32 = TAIL_RECORDS_PER_FRAME;
 
-pub(super) struct Follower {
+struct Follower {
     credentials: Credentials,
     /// Reads history, and keeps track of the current node.
     client: QueryClient,
@@ -39,28 +41,34 @@ pub(super) struct Follower {
     position: Option<Position>,
 }
 
-impl Follower {
-    pub(super) fn new(
-        nodes: &TenantScopedNodesArgs,
-        filter: RecordFilter,
-        start: Option<i64>,
-        output: TailOutput,
-        reconnect_timeout: Duration,
-    ) -> Result<Self> {
-        Ok(Self {
-            credentials: nodes.nodes_with_tenant().credentials()?,
-            client: QueryClient::new(nodes)?,
-            filter,
-            printer: FramePrinter::new(output),
-            reconnect_timeout,
-            open_timeout: if start.is_some() { QUERY_TIMEOUT } else { OPEN_TIMEOUT },
-            start: start.unwrap_or_else(now),
-            position: None,
-        })
+/// Prints the records since `start`, if given, and then new ones until Ctrl-C or a failure.
+pub(crate) async fn follow(
+    nodes: &TenantScopedNodesArgs,
+    filter: RecordFilter,
+    start: Option<i64>,
+    output: TailOutput,
+    reconnect_timeout: Duration,
+) -> Result<ExitCode> {
+    let mut follower = Follower {
+        credentials: nodes.nodes_with_tenant().credentials()?,
+        client: QueryClient::new(nodes)?,
+        filter,
+        printer: FramePrinter::new(output),
+        reconnect_timeout,
+        open_timeout: if start.is_some() { QUERY_TIMEOUT } else { OPEN_TIMEOUT },
+        start: start.unwrap_or_else(now),
+        position: None,
+    };
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    tokio::select! {
+        ended = follower.run() => ended.map(|never| match never {}),
+        _ = interrupt.recv() => Ok(ExitCode::SUCCESS),
     }
+}
 
+impl Follower {
     /// Prints records until a final error, or until no node has been available for the reconnect timeout.
-    pub(super) async fn run(&mut self) -> Result<Infallible> {
+    async fn run(&mut self) -> Result<Infallible> {
         let mut connection = match self.connect(Duration::ZERO).await {
             Err(error) if Refusal::of(&error).is_some() => return Err(self.explain_refusal(error).await),
             outcome => outcome?,

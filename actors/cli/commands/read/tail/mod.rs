@@ -10,13 +10,12 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args as ClapArgs;
 use millpond_actors::runtime::timestamp;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::range::Since;
 use super::records::RecordFilter;
 use super::words;
 use crate::commands::{TenantScopedNodesArgs, now};
-use follower::Follower;
+pub(super) use follower::follow;
 pub(crate) use frame::TailOutput;
 
 /// The default of `--patience`. Long enough for a node to restart.
@@ -66,20 +65,4 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     };
     let start = args.since.map(|since| since.start(now()));
     follow(&args.nodes, filter, start, output, args.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT)).await
-}
-
-/// Prints the records since `start`, if given, and then new ones until Ctrl-C or a failure.
-pub(super) async fn follow(
-    nodes: &TenantScopedNodesArgs,
-    filter: RecordFilter,
-    start: Option<i64>,
-    output: TailOutput,
-    reconnect_timeout: Duration,
-) -> Result<ExitCode> {
-    let mut follower = Follower::new(nodes, filter, start, output, reconnect_timeout)?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    tokio::select! {
-        ended = follower.run() => ended.map(|never| match never {}),
-        _ = interrupt.recv() => Ok(ExitCode::SUCCESS),
-    }
 }
