@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use ractor::message::{BoxedDowncastErr, SerializedMessage};
-use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr};
+use ractor::{Actor, ActorProcessingErr, ActorRef};
 
 use crate::peers::links::PeerLinks;
 use crate::runtime::env::PeerFrame;
@@ -46,14 +46,8 @@ impl ractor::Message for GatewayMessage {
     }
 }
 
+#[derive(Default)]
 pub(super) struct GatewayActor;
-
-impl GatewayActor {
-    pub(super) async fn spawn(links: PeerLinks, supervisor: ActorCell) -> Result<ActorCell, SpawnErr> {
-        let (gateway, _ends) = Actor::spawn_linked(None, Self, links, supervisor).await?;
-        Ok(gateway.get_cell())
-    }
-}
 
 impl Actor for GatewayActor {
     type Msg = GatewayMessage;

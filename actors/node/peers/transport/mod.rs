@@ -169,18 +169,11 @@ impl Transport {
 
     /// Returns the child specs for the `links` supervisor, in start order.
     pub fn specs(&self) -> Vec<ChildSpec> {
-        let links = self.shared.links.clone();
-        let gateway = ChildSpec::plain(
-            self.tree.register_plain("gateway", Some(SUPERVISOR)),
-            RestartPolicy::VITAL,
-            move |_, supervisor| GatewayActor::spawn(links.clone(), supervisor),
-        );
+        let register = |name| self.tree.register_plain(name, Some(SUPERVISOR));
+        let gateway =
+            ChildSpec::plain::<GatewayActor>(register("gateway"), RestartPolicy::VITAL, self.shared.links.clone());
         let arguments = SessionsArguments { shared: Arc::clone(&self.shared), connector: self.connector.clone() };
-        let sessions = ChildSpec::plain(
-            self.tree.register_plain("sessions", Some(SUPERVISOR)),
-            RestartPolicy::VITAL,
-            move |_, supervisor| SessionsActor::spawn(arguments.clone(), supervisor),
-        );
+        let sessions = ChildSpec::plain::<SessionsActor>(register("sessions"), RestartPolicy::VITAL, arguments);
         let shared = Arc::clone(&self.shared);
         let connector =
             ChildSpec::new::<ConnectorActor>(&self.connector, RestartPolicy::VITAL, move || Arc::clone(&shared));

@@ -16,7 +16,7 @@ use millpond_core::id::{BootId, NodeId};
 use millpond_core::limits::{DIAL_DEADLINE, FRAME_BYTES_MAX, HANDSHAKES_PER_PEER_MAX};
 use prost::Message;
 use ractor::pg::GroupChangeMessage;
-use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
+use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 use ractor_cluster::node::{NodeConnectionMode, SessionCheckReply};
 use ractor_cluster::{ClusterBidiStream, NetworkStream, NodeServerMessage, NodeSession, NodeSessionMessage};
 
@@ -68,6 +68,7 @@ pub(super) struct SessionsArguments {
     pub(super) connector: ActorAddress<ConnectorMessage>,
 }
 
+#[derive(Default)]
 pub(super) struct SessionsActor;
 
 struct PeerSession {
@@ -85,13 +86,6 @@ struct PeerSession {
 pub(super) struct SessionsState {
     arguments: SessionsArguments,
     sessions: BTreeMap<ActorId, PeerSession>,
-}
-
-impl SessionsActor {
-    pub(super) async fn spawn(arguments: SessionsArguments, supervisor: ActorCell) -> Result<ActorCell, SpawnErr> {
-        let (sessions, _ends) = Actor::spawn_linked(None, Self, arguments, supervisor).await?;
-        Ok(sessions.get_cell())
-    }
 }
 
 impl Actor for SessionsActor {

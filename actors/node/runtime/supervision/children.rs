@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_api::tree::ActorState;
-use millpond_core::id::Incarnation;
 use ractor::{ActorCell, SpawnErr, SupervisionEvent};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -54,25 +53,20 @@ impl ChildSpec {
         Self { record: Arc::clone(address.record()), restart, start: Arc::new(start) }
     }
 
-    /// Describes a child that is a plain ractor actor, for example one that must be remotable. `start` must spawn it linked to the given
-    /// supervisor. The tree shows its state and restarts but does not count its messages.
-    pub fn plain<F>(
-        record: Arc<ActorRecord>,
-        restart: RestartPolicy,
-        start: impl Fn(Incarnation, ActorCell) -> F + Send + Sync + 'static,
-    ) -> Self
+    /// Describes a child that is a plain ractor actor, for example one that must be remotable. The tree shows its state and restarts
+    /// but does not count its messages.
+    pub fn plain<A>(record: Arc<ActorRecord>, restart: RestartPolicy, arguments: A::Arguments) -> Self
     where
-        F: Future<Output = Result<ActorCell, SpawnErr>> + Send + 'static,
+        A: ractor::Actor<Arguments: Clone + Sync> + Default,
     {
         let actor_record = Arc::clone(&record);
         let start = move |supervisor: ActorCell| -> ChildStartFuture {
             let (incarnation, _) = actor_record.begin_incarnation();
-            let starting = start(incarnation, supervisor);
-            let actor_record = Arc::clone(&actor_record);
+            let (actor_record, arguments) = (Arc::clone(&actor_record), arguments.clone());
             Box::pin(async move {
-                let cell = starting.await?;
+                let (actor, _task) = A::spawn_linked(None, A::default(), arguments, supervisor).await?;
                 actor_record.mark_running(incarnation);
-                Ok(cell)
+                Ok(actor.get_cell())
             })
         };
         Self { record, restart, start: Arc::new(start) }
