@@ -31,6 +31,9 @@ use crate::{failure, limits};
 /// read without requesting the header.
 const ENCRYPTED_CONTENT_TYPE: &str = "application/vnd.millpond.encrypted";
 
+/// The mode of a directory that its group may write to, and whose group new files inherit.
+const SHARED_WITH_GROUP: u32 = 0o2020;
+
 /// An object in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedObject {
@@ -294,15 +297,21 @@ fn find_unfinished(root: &std::path::Path) -> io::Result<Vec<ListedObject>> {
     Ok(found)
 }
 
-/// Gives an object that root has written, and its directories, to the store's owner. A node could not remove it otherwise.
+/// Gives an object that root has written, and its directories, to the store's owner and group. A node could not remove it otherwise.
 fn give_to_owner(root: &std::path::Path, name: &str) -> io::Result<()> {
     let (owner, mut path) = (std::fs::metadata(root)?, root.to_owned());
-    for part in name.split('/').take_while(|_| owner.uid() != 0) {
+    let is_shared = owner.mode() & SHARED_WITH_GROUP == SHARED_WITH_GROUP;
+    for part in name.split('/').take_while(|_| owner.uid() != 0 || is_shared) {
         path.push(part);
-        match path.symlink_metadata()? {
-            found if found.is_symlink() => break,
-            found if found.uid() == 0 => lchown(&path, Some(owner.uid()), Some(owner.gid()))?,
-            _ => {}
+        let found = path.symlink_metadata()?;
+        if found.is_symlink() {
+            break;
+        }
+        if found.uid() == 0 {
+            if is_shared && found.is_dir() {
+                std::fs::set_permissions(&path, owner.permissions())?;
+            }
+            lchown(&path, Some(owner.uid()), Some(owner.gid()))?;
         }
     }
     Ok(())

@@ -419,4 +419,8 @@ async fn what_root_writes_to_a_directory_belongs_to_its_owner() {
     for path in ["a", "a/b", "a/b/c", "keyring"].map(|name| fixture.object(name)).into_iter().chain(fixture.ring()) {
         assert_eq!(path.metadata().unwrap().uid(), 1234, "{}", path.display());
     }
+    chown(fixture.path("store"), Some(0), None).unwrap();
+    fs::set_permissions(fixture.path("store"), fs::Permissions::from_mode(0o2775)).unwrap();
+    fixture.encrypted().put("d/e", Bytes::from_static(b"text")).await.unwrap();
+    assert_eq!(fixture.object("d").metadata().unwrap().mode() & 0o777, 0o775);
 }

@@ -25,7 +25,7 @@ use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError};
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, TierDirectory, TierLocation, directory_url};
 
-/// Fails if a directory differs from its copy, whose surplus may be erased records. An original that is gone proves nothing.
+/// Fails if a directory differs from its copy, whose surplus may be erased records.
 ///
 /// In a tier, the `listed` bundles are needed, and may have been repaired in the copy. In a backup store, everything is.
 async fn check_copied(
@@ -37,10 +37,8 @@ async fn check_copied(
     let complete = |objects: Vec<(String, u64)>| -> BTreeMap<_, _> {
         objects.into_iter().filter(|(name, _)| !name.contains('#')).collect()
     };
-    let Ok(Ok(objects)) = timeout(limits::TIER_REQUEST_DEADLINE, original.list_sizes(dir.to_owned())).await else {
-        return Ok(());
-    };
-    let (objects, copied) = (complete(objects), complete(copy.list_sizes(dir.to_owned()).await?));
+    let objects = complete(original.list_sizes(dir.to_owned()).await?);
+    let copied = complete(copy.list_sizes(dir.to_owned()).await?);
     let is_listed = |name: &str| listed.map(|dirs| name.split_once('/').is_some_and(|(dir, _)| dirs.contains(dir)));
     if let Some((name, _)) =
         objects.iter().find(|(name, bytes)| is_listed(name) != Some(false) && copied.get(*name) != Some(bytes))
@@ -60,17 +58,17 @@ async fn check_copied(
 
 impl StorageHandle {
     /// Fails if the copy missed a rotation of the keys, or if an object that is written to it appears in the original, which the operator
-    /// is about to remove.
+    /// is about to remove. Returns false if the original does not respond, so that there is nothing to compare.
     async fn check_copy(
         &self,
         original: &dyn ObjectStore,
         (copy, url): (&dyn ObjectStore, &BackupStoreUrl),
-    ) -> Outcome {
+    ) -> Outcome<bool> {
         let keys = match timeout(limits::TIER_REQUEST_DEADLINE, original.check_keys()).await {
             Ok(Ok(keys)) => keys,
             // A rotation that this node's key file missed.
             Ok(Err(error)) if error.kind() == StoreErrorKind::Key => return Err(error.into()),
-            Ok(Err(_)) | Err(_) => Vec::new(),
+            Ok(Err(_)) | Err(_) => return Ok(false),
         };
         if !keys.is_empty() && copy.check_keys().await? != keys {
             return Err(Refused(format!(
@@ -80,7 +78,7 @@ impl StorageHandle {
         let probe = format!("{MARKERS_DIR}/probe-{:016x}", self.context.env.random.next_u64());
         // A cluster that has only attached its tier may be unable to write.
         if copy.put(probe.clone(), "\n".into()).await.is_err() {
-            return Ok(());
+            return Ok(true);
         }
         let found = timeout(limits::TIER_REQUEST_DEADLINE, original.get(probe.clone())).await;
         copy.delete(probe).await?;
@@ -89,7 +87,7 @@ impl StorageHandle {
                 "{url} is not a copy, but the same store under another name. Keep the old URL, or first remove the link or mount there"
             )));
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Fails unless every node has applied this node's cluster state, and has a `tier.url` that `fits`.
@@ -207,8 +205,9 @@ impl StorageHandle {
         .await?;
         let (copy, advice) = (context.env.stores.open(to.to_string(), false).await?, "copy everything again");
         self.check_complete(&*copy, to.as_str(), advice).await?;
-        if let Ok(original) = context.tier.store().await {
-            self.check_copy(&*original, (&*copy, to)).await?;
+        if let Ok(original) = context.tier.store().await
+            && self.check_copy(&*original, (&*copy, to)).await?
+        {
             for shard in (0..context.state.shards().count()).map(ShardId) {
                 let listed = peer::shard_tier(context, shard).await.map_err(Unavailable)?.bundles;
                 let dirs: BTreeSet<String> = listed.iter().map(TierEntry::dir).collect();
@@ -255,8 +254,9 @@ impl StorageHandle {
         if copy.is_unused().await? || !locations::is_current_copy(&self.context, from, &copy).await? {
             return Err(Refused(format!("{to} lacks the latest changes to {from}; copy everything again")));
         }
-        if let Ok(original) = locations::open_store(&self.context, from.clone(), false).await {
-            self.check_copy(original.markers(), (copy.markers(), to)).await?;
+        if let Ok(original) = locations::open_store(&self.context, from.clone(), false).await
+            && self.check_copy(original.markers(), (copy.markers(), to)).await?
+        {
             for dir in RESTORED_DIRS {
                 check_copied(original.markers(), (copy.markers(), to), dir, None).await?;
             }

@@ -187,7 +187,7 @@ async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
         let is_same = has(&report.marker).await? || has(&prepare(args, "check").await?.marker).await?;
         Ok(if is_same { ClusterChangeProgress::Done(String::new()) } else { ClusterChangeProgress::Wait(why.clone()) })
     };
-    if report.marker.is_some() {
+    if report.marker.is_some() && !has(&report.marker).await? {
         wait(Some(MARK_TIMEOUT), is_same).await?;
     }
     // The nodes could not read it if a repair encrypted it.
