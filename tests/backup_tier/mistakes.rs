@@ -2,6 +2,7 @@
 
 mod adoption;
 mod keys;
+mod restores;
 
 use std::time::Duration;
 
@@ -373,21 +374,6 @@ async fn a_restore_skips_its_own_backup_refuses_to_guess_and_stays_known_after_i
     let refused = run_failing(&restore[..5], &[]).await;
     assert!(refused.contains(&ids[0]) && refused.matches("--backup").count() == 2, "{refused}");
     assert!(run_failing(&restore, &[]).await.contains("--later-deletes"));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_into_fewer_shards_stores_the_oldest_records_first() {
-    let (mut source, mut target) = (TestCluster::prepare_single(4), TestCluster::prepare_single(1));
-    tokio::join!(source.start_all(), target.start_all());
-    let backups = url(&source.dir.path().join("backups"));
-    for period in ["a", "b"] {
-        for stream in 0..16 {
-            source.store(1, &format!(r#"{{stream="{stream}"}}"#), &[period.to_owned()]).await;
-        }
-        source.run(&["backup", "run", &backups, "--node", &source.url(1)]).await;
-    }
-    run_ok(&["restore", "--from", &backups, "--to", &target.url(1)], &[]).await;
-    assert_eq!(target.leader_lines(1, 0).await, [["a"; 16], ["b"; 16]].concat());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -112,9 +112,11 @@ impl BackupHandle {
 
     /// Returns this node's backup status.
     pub fn report(&self) -> BackupReport {
-        let cluster = self.context.state.cluster().borrow().id();
-        let retention = Some(retention_report(retention_entry(&self.context.strictest_retention())));
-        BackupReport { cluster: cluster.map(|cluster| cluster.to_string()), retention, ..self.report.borrow().clone() }
+        let cluster = self.context.state.cluster().borrow().id().map(|cluster| cluster.to_string());
+        let (settings, shards) = (self.context.strictest_retention(), self.context.state.shards().initial_count());
+        let retention = Some(retention_report(retention_entry(&settings)));
+        let shares = settings.limits().policy(shards).shard_bytes.map(|bytes| (shards, bytes));
+        BackupReport { cluster, retention, shares, ..self.report.borrow().clone() }
     }
 
     /// Starts a backup and returns its id.
@@ -351,22 +353,23 @@ async fn run_and_expire(
     keep: Option<u64>,
 ) -> Result<BackupManifest, BackupRunError> {
     let store = locations::open_store(&context, order.url.clone(), true).await?;
-    let cluster = order.cluster;
-    let manifest = run::run(&context, &store, order, &tally).await?;
-    let now = context.now();
-    // A backup on request or on a new schedule retires none, but frees the failed ones and those that `backup delete` has retired.
+    let (cluster, location) = (order.cluster, locations::BackupLocation::new(&order.url, context.env.node));
+    let outcome = run::run(&context, &store, order, &tally).await;
+    let (now, keep) = (context.now(), keep.filter(|_| outcome.is_ok()));
+    // Only a successful backup on a settled schedule retires others. Any frees the failed and deleted ones, which may fill the store.
     if keep.is_none()
         && !store.retired(now).await.is_ok_and(|retired| retired.values().any(|age| !is_retired_manifest_held(*age)))
+        || outcome.is_err() && location.check(&context, &store).await.is_err()
     {
-        return Ok(manifest);
+        return outcome;
     }
     let keep = keep.unwrap_or(u64::MAX);
     if let Err(error) = cleanup::expire_old_backups(&store, cluster, keep, now, limits::BACKUP_OBJECTS_PER_PASS).await {
         tracing::warn!(%error, "cannot remove old backups; the next backup will retry");
-    } else if manifest.deletes.is_some()
+    } else if outcome.as_ref().is_ok_and(|manifest| manifest.deletes.is_some())
         && let Err(error) = deletes::save_in(&context, &store).await
     {
         tracing::warn!(%error, "cannot remove the delete requests of expired backups; the next backup will retry");
     }
-    Ok(manifest)
+    outcome
 }
