@@ -86,9 +86,6 @@ pub struct BackupReport {
     /// This node's retention settings. Older versions omit the field.
     #[serde(default)]
     pub retention: Option<RetentionReport>,
-    /// The number of initial shards, and the part of `retention.bytes` that each has, if that is set.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub shares: Option<(u32, u64)>,
 }
 
 /// The status of a running backup.

@@ -126,9 +126,6 @@ pub struct BackupHistory {
     pub inherited_deletes: Vec<String>,
     /// What the cluster adds to a record's offset for Kafka's clients.
     pub offset_base: u64,
-    /// The number of shards that the cluster was formed with, among which it divides `retention.bytes`.
-    #[serde(default)]
-    pub initial_shards: Option<u32>,
 }
 
 /// A cluster's retention settings, in the syntax of the cluster file. The default keeps records forever.

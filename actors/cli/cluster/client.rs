@@ -174,11 +174,11 @@ impl ClusterClient {
         // A proxy keeps a change for a frozen node, which would later apply it over newer ones. The last node only has to answer.
         let failure = match (policy == Policy::Read, is_last) {
             (true, _) => None,
-            (false, true) => self.exchange(node, &livez).await.err().filter(|it| matches!(it, Failure::TimedOut(_))),
+            (false, true) => self.exchange(node, &livez).await.err().filter(Failure::is_timeout),
             (false, false) => probe().await.unwrap_or_else(|_| Err(Failure::abandoned(node, REQUEST_TIMEOUT))).err(),
         };
         if let Some(failure) = failure {
-            return Err(Failure::Unsent(failure.reason().to_owned()));
+            return Err(Failure::Unsent(format!("{} (at /livez, so the change was not sent)", failure.reason())));
         }
         // A query may take a minute, so only a second request tells a slow one from a frozen node.
         let silence = async {

@@ -233,7 +233,6 @@ fn history(
         ancestors: ancestors(catalogue)?.iter().map(ToString::to_string).collect(),
         inherited_deletes: inherited.into_iter().collect(),
         offset_base: OffsetBase::of(catalogue)?.0,
-        initial_shards: Some(cluster.initial_shards()),
     })
 }
 

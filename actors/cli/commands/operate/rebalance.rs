@@ -7,6 +7,7 @@ use clap::Args as ClapArgs;
 use millpond_api::moves::ProposedMoveReport;
 use serde_json::json;
 
+use crate::cluster::Refusal;
 use crate::cluster::admin::{ClusterChangeProgress, cluster, post, print_result, wait};
 use crate::commands::{NodesArgs, fetch_json};
 use crate::output::table::{Table, or_dash};
@@ -44,7 +45,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     }
     let mut idle_polls = 0;
     let message = wait(None, async || {
-        let proposed: Vec<ProposedMoveReport> = fetch_json(&args.nodes, "/api/v1/rebalance").await?;
+        let proposed: Vec<ProposedMoveReport> = match fetch_json(&args.nodes, "/api/v1/rebalance").await {
+            Err(error) if Refusal::of(&error).is_some() => return Ok(ClusterChangeProgress::Failed(error.to_string())),
+            outcome => outcome?,
+        };
         let under_way = cluster(&args.nodes).await?.moves.len();
         // The list of planned moves can be briefly empty between two moves, because it is based on slightly stale node reports.
         idle_polls = if proposed.is_empty() && under_way == 0 { idle_polls + 1 } else { 0 };

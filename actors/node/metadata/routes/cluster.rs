@@ -21,7 +21,7 @@ use millpond_core::placement::{MoveReason, ProposedMove};
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use super::catalogue::audited;
+use super::catalogue::{audited, formed_cluster};
 use super::nodes::upgrade_report;
 use crate::context::NodeContext;
 use crate::context::messages::append::MetadataOutcome;
@@ -204,7 +204,7 @@ async fn transfer_leader(context: NodeContext, request: Request) -> Result<Respo
     let shard = path_param(&request, "shard");
     let shard = parse_group(&context, &shard)?;
     let TransferLeaderBody { to } = read_json(request).await?;
-    if context.state.cluster().borrow().members().get(&to).is_none() {
+    if !formed_cluster(&context)?.members().contains_key(&to) {
         return Err(RequestError::new(StatusCode::NOT_FOUND, format!("there is no node {to}")));
     }
     let asked = transfer_leadership(&context, shard, to).await;
@@ -282,7 +282,7 @@ fn check_cluster_version(context: &NodeContext, command: &ClusterCommand) -> Res
     if context.state.cluster().version() >= needed || matches!(command, ClusterCommand::RaiseLevel { .. }) {
         return Ok(());
     }
-    super::catalogue::formed_cluster(context)?;
+    formed_cluster(context)?;
     let why = if needed == ClusterVersion::TIERING {
         ClusterCommandError::NoCatalogue
     } else {

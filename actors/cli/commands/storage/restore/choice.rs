@@ -4,28 +4,22 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail, ensure};
 use millpond_actors::backup::store::{BackupStore, BackupStoreError};
-use millpond_core::backup::{BackupManifest, RestoreHistory};
+use millpond_core::backup::BackupManifest;
 use millpond_core::id::ClusterId;
 
 use crate::commands::{now, pluralize};
 use crate::output::escape::escaped;
 
-/// Returns the backup whose restore is unfinished, or the newest of the only cluster that can be meant, or `newest` if there is none. The
-/// target's own backups do not count, nor do empty ones and those of a cluster that has made none since its recovered successor replaced it.
+/// Returns the newest backup of the only cluster that can be meant, or `newest` if there is none. The target's own backups do not count,
+/// nor do empty ones and those of a cluster that has made none since its recovered successor replaced it.
 pub(super) async fn unambiguous(
     store: &BackupStore,
     newest: BackupManifest,
     target: ClusterId,
-    history: Option<&RestoreHistory>,
 ) -> Result<BackupManifest> {
-    let ids = store.backups().await?;
-    if let Some(begun) = history.iter().flat_map(|it| &it.restores).find(|it| !it.finished && ids.contains(&it.backup))
-    {
-        return Ok(store.manifest(&begun.backup).await?);
-    }
     let mut candidates = BTreeMap::<_, BackupManifest>::new();
-    for id in &ids {
-        match store.manifest(id).await {
+    for id in store.backups().await? {
+        match store.manifest(&id).await {
             // Ids order backups only to the second.
             Ok(manifest) if candidates.get(&manifest.cluster()).is_some_and(|known| known.began > manifest.began) => {}
             Ok(manifest) => drop(candidates.insert(manifest.cluster(), manifest)),
@@ -48,7 +42,7 @@ pub(super) async fn unambiguous(
     if candidates.len() <= 1 {
         let chosen = candidates.into_values().next().unwrap_or(newest);
         ensure!(
-            !chosen.is_from_future(now()) || ids.len() == 1,
+            !chosen.is_from_future(now()) || store.backups().await?.len() == 1,
             "backup {} is dated in the future, so it may not be the newest; check this host's clock, or name a backup with --backup",
             chosen.id
         );

@@ -80,7 +80,7 @@ backup would become valid again. You can add --tokens in a second run.
 Pipelines are restored before any records, and do not apply to them. A tenant that has a pipeline in the target keeps it.
 
 Feeds are restored, but consumer groups are not, because messages get new offsets. They keep their partitions if the number of
-shards is the same. Start consumers with `auto.offset.reset=earliest`, or they skip what they had not read.
+shards is the same.
 
 Rules are restored after the records, and notify the receivers of the target's cluster file. For a trial restore, pass --no-rules.
 
@@ -133,31 +133,28 @@ struct RestoreTargetArgs {
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let store = args.key.open(&args.from)?;
+    let manifest = select_manifest(&store, &args.from, args.backup.clone()).await?;
     let nodes = NodesArgs::new(args.nodes.nodes, args.nodes.credentials);
     let client = nodes.connect(ATTEMPT_TIMEOUT)?.with_patience(args.timeout);
-    let manifest = select_manifest(&store, &args.from, args.backup.clone()).await?;
-    let ((cluster, report), history) = (describe_target(&nodes).await?, progress::history(&client).await?);
-    let manifest = match &args.backup {
-        Some(_) => manifest,
-        None => choice::unambiguous(&store, manifest, cluster, history.as_ref()).await?,
-    };
+    let (cluster, retention) = describe_target(&nodes).await?;
+    let manifest =
+        if args.backup.is_some() { manifest } else { choice::unambiguous(&store, manifest, cluster).await? };
     let saved = store.access(&manifest.id).await?;
     if !args.other_retention {
         await_same_retention(&nodes, &manifest).await?;
     }
-    let target = RestoreTarget { history, client, backup: manifest.id.clone() };
+    let target = RestoreTarget { history: progress::history(&client).await?, client, backup: manifest.id.clone() };
     let own = target.history.as_ref().map_or(&[][..], |history| &history.deletes);
     let (ids, deletions) = deletes::load(&store, &manifest, args.later_deletes, (cluster, own)).await?;
     let mut progress = match target.saved_progress(&store, cluster).await? {
         Some(saved) => resume(saved, cluster)?,
         None => {
-            let drops_by_size = !args.other_retention && report.retention.is_some_and(|it| it.bytes.is_some());
+            let drops_by_size = !args.other_retention && retention.is_some_and(|it| it.bytes.is_some());
             let shards = target.client.json::<Vec<IgnoredAny>>(&Request::get("/api/v1/shards")).await?.len();
             if target.has_records(u32::try_from(shards)?).await? {
                 check_merge(args.merge, drops_by_size)?;
                 target.check_unrelated(&store, &manifest, cluster).await?;
             }
-            check_shares(&manifest, shards, report.shares.filter(|_| drops_by_size))?;
             let origin = target.history.as_ref().map(|_| RestoreOrigin::new(&manifest, args.from.to_string()));
             let keeps_partitions = origin.is_some() && shards == manifest.shards.len();
             let new = RestoreProgress::new(&manifest.id, cluster, now());
@@ -207,19 +204,19 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the target cluster's id, and the report with its retention settings.
-async fn describe_target(nodes: &NodesArgs) -> Result<(ClusterId, BackupReport)> {
+/// Returns the target cluster's id and its retention settings.
+async fn describe_target(nodes: &NodesArgs) -> Result<(ClusterId, Option<BackupRetention>)> {
     let report: BackupReport = fetch_json(nodes, "/api/v1/backup").await?;
-    let cluster = report.cluster.as_deref().context("the cluster has not formed yet")?;
-    Ok((ClusterId(u128::from_str_radix(cluster, 16).context("unexpected response")?), report))
+    let cluster = report.cluster.context("the cluster has not formed yet")?;
+    let cluster = ClusterId(u128::from_str_radix(&cluster, 16).context("unexpected response")?);
+    Ok((cluster, report.retention.map(retention_entry)))
 }
 
 /// Fails unless the target has the backup's retention. After a reload, the metadata leader takes a moment to loosen the cluster's limits.
 async fn await_same_retention(nodes: &NodesArgs, manifest: &BackupManifest) -> Result<()> {
     let deadline = Instant::now() + RETENTION_SETTLES_WITHIN;
     loop {
-        let retention = describe_target(nodes).await?.1.retention.map(retention_entry);
-        match check_same_retention("backup", manifest.retention.as_ref(), retention.as_ref()) {
+        match check_same_retention("backup", manifest.retention.as_ref(), describe_target(nodes).await?.1.as_ref()) {
             Err(_) if Instant::now() < deadline => sleep(RETENTION_SETTLES_WITHIN / 10).await,
             outcome => return outcome,
         }
@@ -269,22 +266,6 @@ fn check_merge(merge: bool, drops_by_size: bool) -> Result<()> {
         !drops_by_size,
         "`retention.bytes` drops records in the order in which they were stored, so the cluster's own would go before the backup's older \
          ones: restore into an empty cluster, or accept that with --other-retention"
-    );
-    Ok(())
-}
-
-/// Fails if other shards than the original's could get more than their share of `retention.bytes`. At worst, one gets everything.
-fn check_shares(manifest: &BackupManifest, shards: usize, shares: Option<(u32, u64)>) -> Result<()> {
-    let Some((initial, share)) = shares else { return Ok(()) };
-    let total = manifest.shards.len();
-    let formed = manifest.history.as_ref().and_then(|it| it.initial_shards).map_or(total, |it| it as usize);
-    ensure!(
-        (formed, total) == (initial as usize, shards) || initial == 1 || manifest.bytes() <= share,
-        "`retention.bytes` leaves each shard {}, and this cluster would spread the backup's {} differently, so a shard could drop \
-         restored records at once. Form the cluster with `shards = {formed}` and bring it to {total} with `millpond shard add`, or \
-         raise the limit and pass --other-retention",
-        human_bytes(share),
-        human_bytes(manifest.bytes())
     );
     Ok(())
 }
