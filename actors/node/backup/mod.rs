@@ -112,11 +112,9 @@ impl BackupHandle {
 
     /// Returns this node's backup status.
     pub fn report(&self) -> BackupReport {
-        let cluster = self.context.state.cluster().borrow().id().map(|cluster| cluster.to_string());
-        let (settings, shards) = (self.context.strictest_retention(), self.context.state.shards().initial_count());
-        let retention = Some(retention_report(retention_entry(&settings)));
-        let shares = settings.limits().policy(shards).shard_bytes.map(|bytes| (shards, bytes));
-        BackupReport { cluster, retention, shares, ..self.report.borrow().clone() }
+        let cluster = self.context.state.cluster().borrow().id();
+        let retention = Some(retention_report(retention_entry(&self.context.strictest_retention())));
+        BackupReport { cluster: cluster.map(|cluster| cluster.to_string()), retention, ..self.report.borrow().clone() }
     }
 
     /// Starts a backup and returns its id.

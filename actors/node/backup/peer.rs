@@ -59,6 +59,12 @@ pub(super) async fn respond(
             let bundles = view.segments.iter().map_while(ListEntry::tiered).map(|tiered| tiered.entry).collect();
             Ok(ExtendedRequest::encode_response(&ShardTier { first: view.first, bundles }))
         }
+        ExtendedRequest::Size(shard) => {
+            let view = seal::view(context, shard, true).await?;
+            let sealed = view.segments.iter().map(ListEntry::meta).filter(|meta| meta.to >= view.first);
+            let unsealed = view.head.iter().map(|batch| batch.memory());
+            Ok(ExtendedRequest::encode_response(&sealed.map(|meta| meta.bytes).chain(unsealed).sum::<u64>()))
+        }
         ExtendedRequest::SaveDeletes { url } => {
             deletes::save_here(context, &BackupLocation::new(&parse(url)?, context.env.node))
                 .await
@@ -78,6 +84,14 @@ pub(super) async fn respond(
 
 /// Returns the bundles that a shard has in the tier, according to its leader.
 pub async fn shard_tier(context: &NodeContext, shard: ShardId) -> Result<ShardTier, String> {
+    ask_leader(context, shard, ExtendedRequest::Tier).await
+}
+
+pub(super) async fn ask_leader<T: DeserializeOwned>(
+    context: &NodeContext,
+    shard: ShardId,
+    request: fn(ShardId) -> ExtendedRequest,
+) -> Result<T, String> {
     let leader = context.state.shards().leader(shard).ok_or_else(|| format!("{shard} has no known leader"))?;
-    call(context, leader, &ExtendedRequest::Tier(shard), limits::SHARD_COMMAND_DEADLINE).await
+    call(context, leader, &request(shard), limits::SHARD_COMMAND_DEADLINE).await
 }

@@ -165,11 +165,12 @@ impl NodeContext {
             "the stricter retention removes {expired} of the {all} sealed records in this node's shards {when}, or \
              sooner if full disks stop writes"
         );
-        let action = format!("To keep them, undo the change before then. To remove them sooner, {action}.");
+        let action =
+            format!("To keep them, raise the limit or undo the change before then. To remove them sooner, {action}.");
         (expired > 0).then(|| warning(problem, action))
     }
 
-    fn end_of_wait(&self, since: i64) -> String {
+    pub(crate) fn end_of_wait(&self, since: i64) -> String {
         format!("{:.0}", to_rfc3339(since.saturating_add(nanos(self.config().cluster.retention.removal_delay()))))
     }
 }

@@ -12,7 +12,7 @@ use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState, Undec
 use millpond_core::config::Config;
 use millpond_core::id::ClusterVersion;
 use millpond_core::limits;
-use millpond_core::retention::{AcceptedRetention, RetentionRule};
+use millpond_core::retention::{AcceptedRetention, RetentionLimits, RetentionRule};
 use millpond_core::time::nanos;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -199,6 +199,20 @@ impl Settings<'_> {
             let (seconds, wait_seconds) = (jump.skipped / 1_000_000_000, delay.as_secs());
             tracing::warn!(name: "clock_jumped", seconds, wait_seconds, "the cluster was down, or its clocks jumped; retention waits");
         }
+        Ok((next != last).then(|| recorded.replace(&next)))
+    }
+
+    /// Returns the command, if any, that makes the size limit wait from now on, or that ends its wait.
+    pub(crate) fn size_limit_change(&self, waits: bool) -> Result<Option<ClusterCommand>, UndecodableObject> {
+        let Some(recorded) = self.cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME)? else {
+            return Ok(None);
+        };
+        let (last, wanted) = (recorded.value, self.config.cluster.retention.limits());
+        let next = if waits {
+            last.hold_back(RetentionLimits { bytes: None, ..wanted }, self.restart_time())
+        } else {
+            AcceptedRetention { in_force: RetentionLimits { bytes: wanted.bytes, ..last.in_force }, ..last }
+        };
         Ok((next != last).then(|| recorded.replace(&next)))
     }
 

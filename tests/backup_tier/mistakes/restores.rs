@@ -22,33 +22,54 @@ async fn a_restore_into_fewer_shards_stores_the_oldest_records_first() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_is_refused_if_other_shards_could_exceed_their_share_of_the_size_limit() {
+async fn the_size_limit_waits_after_a_restore_only_if_it_would_drop_records() {
     let start = async |shards| {
-        let mut world = TestCluster::prepare_shards(1, shards, "", "[retention]\nbytes = '1 MiB'\n");
+        let mut world =
+            TestCluster::prepare_shards(1, shards, "[limits]\nhead_age_max = '1s'\n", "[retention]\nbytes = '2 MiB'\n");
         world.start_all().await;
         world
     };
-    let (source, other, same) = tokio::join!(start(1), start(4), start(1));
+    let (source, wide, same) = tokio::join!(start(1), start(8), start(1));
     let lines: Vec<_> = (0..20_000_u32).map(|line| format!("{:032x}", xxh3_128(&line.to_le_bytes()))).collect();
     source.store(1, r#"{app="one"}"#, &lines).await;
-    source.run(&["shard", "add", "--total", "4", "-y", "--node", &source.url(1)]).await;
     let backups = url(&source.dir.path().join("backups"));
     source.run(&["backup", "run", &backups, "--node", &source.url(1)]).await;
-    let refusal = run_failing(&["restore", "--from", &backups, "--to", &other.url(1)], &[]).await;
-    assert!(refusal.contains("`shards = 1` and bring it to 4"), "{refusal}");
-    assert!(run_ok(&["restore", "--from", &backups, "--to", &same.url(1)], &[]).await.contains("20000 records"));
+    for (target, exceeds) in [(&wide, true), (&same, false)] {
+        let output = target.command(&["restore", "--from", &backups, "--to", &target.url(1)]).await;
+        let warns = String::from_utf8_lossy(&output.stderr).contains("more than its share");
+        assert!(output.status.success() && warns == exceeds, "{output:?}");
+        // The newest segment is never dropped, so there must be later ones.
+        wait_until("the limit applies or waits", WAIT_TIMEOUT, async || {
+            target.store(1, r#"{app="one"}"#, &lines).await;
+            let doctor = format!("{:?}", target.command(&["doctor", "--node", &target.url(1)]).await);
+            let shards: serde_json::Value =
+                serde_json::from_slice(&target.get(1, "/api/v1/shards").await.body).unwrap();
+            let has_dropped = shards.as_array().unwrap().iter().any(|shard| shard["first_offset"] != 0);
+            assert!(!(exceeds && has_dropped), "{shards}");
+            if has_dropped || exceeds && doctor.contains("raise the limit") { Ok(()) } else { Err(doctor) }
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_resumes_its_backup_although_there_is_a_newer_one() {
-    let (source, target) = tokio::join!(Source::start(1, "1h"), TestCluster::start(1, ""));
+async fn an_unfinished_restore_is_named_and_is_not_resumed_after_another() {
+    let (source, idle, used) =
+        tokio::join!(Source::start(1, "1h"), TestCluster::start(1, ""), TestCluster::start(1, ""));
     let ((first, _), backups) = (source.back_up(1, "backups").await, source.path("backups"));
-    let restore = ["restore", "--from", &url(&backups), "--to", &target.url(1)];
+    let (store, nodes) = (url(&backups), [idle.url(1), used.url(1)]);
+    let [into_idle, into_used] =
+        nodes.each_ref().map(|node| ["restore", "--from", &store, "--to", node, "--backup", &first]);
     fs::rename(backups.join("segments"), source.path("away")).unwrap();
-    run_failing(&restore, &[]).await;
+    tokio::join!(run_failing(&into_idle, &[]), run_failing(&into_used, &[]));
     fs::rename(source.path("away"), backups.join("segments")).unwrap();
     source.back_up(1, "backups").await;
-    assert!(run_ok(&restore, &[]).await.contains(&format!("restored backup {first}")));
+
+    used.store(1, r#"{app="new"}"#, &["line".to_owned()]).await;
+    assert!(run_failing(&into_used[..5], &[]).await.contains(&format!("--backup {first}")));
+    run_ok(&into_used, &[]).await;
+    run_ok(&into_idle[..5], &[]).await;
+    assert!(run_failing(&into_idle, &[]).await.contains("stored twice"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,21 +13,22 @@ use millpond_api::restore::{
     RESTORE_PROGRESS_PATH, RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest, RestoredToken,
 };
 use millpond_core::access::TenantLimits;
+use millpond_core::backup::wire::ExtendedRequest;
 use millpond_core::backup::{RestoreHistory, RestoreOrigin, RestoreProgress, SavedDelete, ancestors, is_backup_id};
 use millpond_core::cluster::{ClusterCommand, ClusterState, Versioned};
 use millpond_core::config::BackupStoreUrl;
-use millpond_core::id::{ClusterId, ClusterVersion, NodeId};
+use millpond_core::id::{ClusterId, ClusterVersion, NodeId, ShardId};
 use millpond_core::kafka::offset_base::OffsetBase;
 use millpond_core::limits;
 use tokio::time::timeout;
 
-use crate::backup::locations;
+use crate::backup::{locations, peer};
 use crate::context::NodeContext;
 use crate::http::common::body::read_json_limited;
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
-use crate::metadata::catalogue::{change_catalogue, settle_rules};
+use crate::metadata::catalogue::{change_catalogue, record_settings, settle_rules};
 use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
 use crate::metadata::routes::cluster::forward_command;
 use crate::status::remote::lagging_nodes;
@@ -59,6 +60,10 @@ async fn save_progress(context: NodeContext, request: Request) -> Result<Respons
     let cluster = upgraded_cluster(&context, ClusterVersion::RECOVERY, "records of restores").await?;
     let (name, catalogue) = (progress.backup.clone(), cluster.catalogue());
     let stored = Versioned { version: catalogue.version_of::<RestoreProgress>(&name), name, value: progress };
+    // Records are spread anew, and senders may add theirs, so only the end shows whether every shard keeps to its share.
+    if !stored.value.finished {
+        record_settings(&context, |settings| settings.size_limit_change(true)).await.map_err(unavailable)?;
+    }
     let mut commands = Vec::new();
     if let Some(origin) = stored.value.origin.as_ref().filter(|_| stored.version.0 == 0) {
         commands = inherit(&context, &cluster, origin, &stored.name).await?;
@@ -114,12 +119,37 @@ async fn step(context: NodeContext, request: Request) -> Result<Response, Reques
             settle_rules(&context).await?;
             format!("set limits for {}", tenants.into_keys().collect::<Vec<_>>().join(", "))
         }
-        RestoreStep::End { records } => format!("stored all {records} records"),
+        RestoreStep::End { records } => {
+            report.warning = resume_size_limit(&context).await?;
+            format!("stored all {records} records")
+        }
         RestoreStep::Tokens(tokens) => {
             format!("restored tokens: {}", add_tokens(&context, tokens, &mut report).await?.join(", "))
         }
     };
     Ok(audited(&report, format!("restore of backup {backup}: {action}")))
+}
+
+/// Ends the wait of `retention.bytes` if it would drop nothing. Otherwise it waits like a stricter limit, and this returns a warning.
+async fn resume_size_limit(context: &NodeContext) -> Result<Option<String>, RequestError> {
+    let is_supported = context.state.cluster().version() >= ClusterVersion::RECOVERY;
+    let Some(limit) = context.strictest_retention().bytes.filter(|_| is_supported) else { return Ok(None) };
+    let (initial, mut families) = (context.state.shards().initial_count(), BTreeMap::<_, u64>::new());
+    for shard in (0..context.state.shards().count()).map(ShardId) {
+        let bytes: u64 = peer::ask_leader(context, shard, ExtendedRequest::Size).await.map_err(unavailable)?;
+        *families.entry(shard.0 % initial).or_default() += bytes;
+    }
+    let needed = families.into_values().max().unwrap_or(0).saturating_mul(initial.into());
+    context.current_cluster().await.map_err(unavailable)?;
+    record_settings(context, |settings| settings.size_limit_change(needed > limit.0)).await.map_err(unavailable)?;
+    Ok((needed > limit.0).then(|| {
+        format!(
+            "a shard has more than its share of `retention.bytes`, {limit}, and drops what it stored first from {}, or sooner if full \
+             disks stop writes. To keep everything, raise the limit to more than {} MiB before then",
+            context.end_of_wait(context.settings().restart_time()),
+            needed.div_ceil(1 << 20)
+        )
+    }))
 }
 
 fn check_batch(items: usize) -> Result<(), RequestError> {

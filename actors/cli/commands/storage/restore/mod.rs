@@ -80,7 +80,7 @@ backup would become valid again. You can add --tokens in a second run.
 Pipelines are restored before any records, and do not apply to them. A tenant that has a pipeline in the target keeps it.
 
 Feeds are restored, but consumer groups are not, because messages get new offsets. They keep their partitions if the number of
-shards is the same.
+shards is the same. Start consumers with `auto.offset.reset=earliest`, or they skip what they had not read.
 
 Rules are restored after the records, and notify the receivers of the target's cluster file. For a trial restore, pass --no-rules.
 
@@ -145,14 +145,15 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     }
     let target = RestoreTarget { history: progress::history(&client).await?, client, backup: manifest.id.clone() };
     let own = target.history.as_ref().map_or(&[][..], |history| &history.deletes);
+    let restores = target.history.as_ref().map_or(&[][..], |history| &history.restores);
     let (ids, deletions) = deletes::load(&store, &manifest, args.later_deletes, (cluster, own)).await?;
     let mut progress = match target.saved_progress(&store, cluster).await? {
-        Some(saved) => resume(saved, cluster)?,
+        Some(saved) => resume(saved, cluster, restores)?,
         None => {
             let drops_by_size = !args.other_retention && retention.is_some_and(|it| it.bytes.is_some());
             let shards = target.client.json::<Vec<IgnoredAny>>(&Request::get("/api/v1/shards")).await?.len();
             if target.has_records(u32::try_from(shards)?).await? {
-                check_merge(args.merge, drops_by_size)?;
+                check_merge(args.merge, drops_by_size, restores)?;
                 target.check_unrelated(&store, &manifest, cluster).await?;
             }
             let origin = target.history.as_ref().map(|_| RestoreOrigin::new(&manifest, args.from.to_string()));
@@ -171,7 +172,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         }
     };
     if !progress.finished {
-        target.audit(RestoreStep::Begin).await?;
+        target.step(RestoreStep::Begin).await?;
     }
     access::restore_limits(&target, limits).await?;
     progress.limits = true;
@@ -239,12 +240,17 @@ async fn restore_ingest_settings(
     Ok(())
 }
 
-fn resume(saved: RestoreProgress, cluster: ClusterId) -> Result<RestoreProgress> {
+fn resume(saved: RestoreProgress, cluster: ClusterId, restores: &[RestoreProgress]) -> Result<RestoreProgress> {
     ensure!(
         saved.cluster == cluster.0,
         "this restore began before the cluster was recovered, which may have lost some of its records. Restore into a new cluster"
     );
     if !saved.finished {
+        let source = |restore: &RestoreProgress| restore.origin.as_ref().map(|origin| origin.cluster);
+        ensure!(
+            !restores.iter().any(|other| other.updated > saved.updated && source(other) == source(&saved)),
+            "another backup of the same cluster was restored since, so records would be stored twice: restore into a new cluster"
+        );
         ensure!(
             saved.is_fresh(now()),
             "this restore stopped at {}, too long ago to resume: the cluster can no longer deduplicate what it already stored. \
@@ -257,7 +263,10 @@ fn resume(saved: RestoreProgress, cluster: ClusterId) -> Result<RestoreProgress>
 }
 
 /// Fails unless the user wants to restore into a cluster that has records.
-fn check_merge(merge: bool, drops_by_size: bool) -> Result<()> {
+fn check_merge(merge: bool, drops_by_size: bool, restores: &[RestoreProgress]) -> Result<()> {
+    if let Some(RestoreProgress { backup, .. }) = restores.iter().find(|it| !it.finished && !merge) {
+        bail!("the restore of another backup is unfinished: resume it with `--backup {backup}`, or use a new cluster");
+    }
     ensure!(
         merge,
         "the cluster already has records: restore into an empty cluster, or pass --merge if senders already write to it"
@@ -398,11 +407,6 @@ impl RestoreTarget {
         }
         serde_json::from_slice(&answer.body).context("unexpected response")
     }
-
-    /// Records the start or end of the restore in the cluster's audit log.
-    async fn audit(&self, step: RestoreStep) -> Result<()> {
-        self.step(step).await.map(drop)
-    }
 }
 
 struct RestoreJob<'a> {
@@ -462,7 +466,10 @@ impl RestoreJob<'_> {
             try_join_all(overlapping.take(limits::RESTORE_SHARDS_AT_ONCE).map(|cursor| self.advance(cursor))).await?;
         }
         let records = manifest.records().saturating_sub(self.change(|state| state.progress.left_out));
-        self.target.audit(RestoreStep::End { records }).await?;
+        if let Some(warning) = self.target.step(RestoreStep::End { records }).await?.and_then(|report| report.warning) {
+            self.change(|state| state.bar.end());
+            eprintln!("warning: {warning}");
+        }
         let progress = self.change(|state| {
             (state.progress.finished, state.progress.updated) = (true, now());
             state.progress.clone()
