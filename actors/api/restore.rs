@@ -38,9 +38,9 @@ pub enum RestoreStep {
 pub struct RestoreStepReport {
     /// Maps the name of each token that the cluster did not restore to the reason.
     pub refused: BTreeMap<String, String>,
-    /// Says at the end of a restore that the cluster has more than its size limit keeps.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
+    /// At the end of a restore, what the size limit has dropped or will drop.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A token from a backup.

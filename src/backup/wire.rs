@@ -58,7 +58,7 @@ pub enum ExtendedRequest {
     Holders { url: String, requests: Vec<(String, RaftIndex)> },
     /// Asks whether such a directory shows a rollback. The response is the reason to think so, if any. It needs cluster version 11.
     CheckRollback { url: String, needs_proof: bool },
-    /// Asks a shard's leader for the stored size of its records. It needs cluster version 11.
+    /// Asks a shard's leader for the stored size of its records, and their first and next offsets. It needs cluster version 11.
     Size(ShardId),
 }
 

@@ -63,7 +63,8 @@ pub(super) async fn respond(
             let view = seal::view(context, shard, true).await?;
             let sealed = view.segments.iter().map(ListEntry::meta).filter(|meta| meta.to >= view.first);
             let unsealed = view.head.iter().map(|batch| batch.memory());
-            Ok(ExtendedRequest::encode_response(&sealed.map(|meta| meta.bytes).chain(unsealed).sum::<u64>()))
+            let bytes: u64 = sealed.map(|meta| meta.bytes).chain(unsealed).sum();
+            Ok(ExtendedRequest::encode_response(&(bytes, view.first.0, view.end.0)))
         }
         ExtendedRequest::SaveDeletes { url } => {
             deletes::save_here(context, &BackupLocation::new(&parse(url)?, context.env.node))

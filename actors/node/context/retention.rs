@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use millpond_api::config::{ConfigProblem, ProblemEffect, ProblemSubject};
 use millpond_api::replicas::ReplicaPhase;
+use millpond_core::backup::RestoreProgress;
 use millpond_core::config::{ByteSize, ConfigDuration, RetentionSettings};
 use millpond_core::entry::SegmentMeta;
 use millpond_core::id::{ClusterVersion, NodeId, ShardId};
@@ -77,12 +78,26 @@ impl NodeContext {
         }
     }
 
+    /// Returns the limits by which a full disk may drop segments, and those in force. A restore stops instead, and can be resumed.
+    pub fn retention_limits(&self) -> (RetentionLimits, RetentionLimits) {
+        let (wanted, in_force) = (self.config().cluster.retention.limits(), self.retention_in_force());
+        let is_restoring = || {
+            let restores = self.state.cluster().borrow().catalogue().all::<RestoreProgress>().unwrap_or_default();
+            restores.iter().any(|restore| !restore.value.finished && restore.value.is_fresh(self.now()))
+        };
+        let bytes = if wanted.bytes != in_force.bytes && is_restoring() { in_force.bytes } else { wanted.bytes };
+        (RetentionLimits { bytes, ..wanted }, in_force)
+    }
+
     /// Returns this node's settings without the limits that are still waiting, which may be a mistake.
     pub fn settled_retention(&self) -> RetentionSettings {
         let settings = self.config().cluster.retention.clone();
         let Some(accepted) = self.state.time().accepted_retention() else { return settings };
         let RetentionLimits { age, bytes } = accepted.in_force.loosest(settings.limits());
-        RetentionSettings { age: age.map(ConfigDuration), bytes: bytes.map(ByteSize), ..settings }
+        // A size limit that waits because of a restore is no mistake.
+        let is_restored = self.state.cluster().borrow().catalogue().version::<RestoreProgress>().0 > 0;
+        let bytes = bytes.map(ByteSize).or(settings.bytes.filter(|_| is_restored));
+        RetentionSettings { age: age.map(ConfigDuration), bytes, ..settings }
     }
 
     /// Returns this node's settings with the stricter limits that are in force or wait, because other nodes' settings have them.
@@ -179,8 +194,28 @@ impl NodeContext {
 mod tests {
     use std::sync::Arc;
 
+    use millpond_core::cluster::ClusterCommand;
+    use millpond_core::id::{ClusterId, RaftIndex};
+
     use super::*;
+    use crate::peers::links::tests::formed_cluster;
     use crate::shards::transfer::tests::pair_of;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_disk_frees_nothing_by_a_waiting_size_limit_until_a_restore_has_finished() {
+        let ((node, _peer), limit) = (pair_of(|_| Vec::new()).await, 1 << 20);
+        let context = &node.context;
+        context.config.send_modify(|config| Arc::make_mut(config).cluster.retention.bytes = Some(ByteSize(limit)));
+        for (index, finished, wanted) in [(3, false, None), (4, true, Some(limit))] {
+            let progress = RestoreProgress { finished, ..RestoreProgress::new("backup", ClusterId(1), context.now()) };
+            let mut cluster = formed_cluster(&[NodeId(1)]);
+            let raise = ClusterCommand::RaiseLevel { level: ClusterVersion::RECOVERY };
+            cluster.apply(RaftIndex(2), &raise.encode()).unwrap();
+            cluster.apply(RaftIndex(index), &ClusterCommand::create_object("backup", &progress).encode()).unwrap();
+            context.state.cluster().publish(Arc::new(cluster));
+            assert_eq!(context.retention_limits().0.bytes, wanted);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_short_wait_applies_only_once_the_nodes_have_agreed_for_that_long() {

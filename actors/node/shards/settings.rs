@@ -20,7 +20,8 @@ pub struct ReplicaSettings {
     pub retention: Arc<RetentionPolicy>,
     /// The node's settings, which may be stricter than the limits in force.
     pub wanted_retention: RetentionPolicy,
-    in_force: RetentionLimits,
+    /// The limits that are wanted, and those in force.
+    limits: (RetentionLimits, RetentionLimits),
     pub compaction: CompactionPolicy,
     /// The configuration that the settings were derived from.
     config: Arc<Config>,
@@ -30,13 +31,13 @@ pub struct ReplicaSettings {
 impl ReplicaSettings {
     pub fn new(context: &NodeContext) -> Self {
         let (config, shards) = (context.config(), context.state.shards().initial_count());
-        let (wanted, in_force) = (config.cluster.retention.limits(), context.retention_in_force());
+        let (wanted, in_force) = context.retention_limits();
         Self {
             head_limits: head_limits(context),
             head_age_max: config.node.limits.head_age_max.0,
             retention: Arc::new(in_force.policy(shards)),
             wanted_retention: wanted.policy(shards),
-            in_force,
+            limits: (wanted, in_force),
             compaction: compaction_policy(context),
             config,
             context: context.clone(),
@@ -50,7 +51,7 @@ impl ReplicaSettings {
     /// Adopts a reloaded configuration or other retention limits. Returns false if nothing has changed.
     pub fn refresh(&mut self) -> bool {
         let is_outdated =
-            !Arc::ptr_eq(&self.config, &self.context.config()) || self.in_force != self.context.retention_in_force();
+            !Arc::ptr_eq(&self.config, &self.context.config()) || self.limits != self.context.retention_limits();
         if is_outdated {
             *self = Self::new(&self.context);
         }

@@ -6,6 +6,11 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::*;
 
+async fn has_dropped(world: &TestCluster) -> bool {
+    let shards: Vec<serde_json::Value> = serde_json::from_slice(&world.get(1, "/api/v1/shards").await.body).unwrap();
+    shards.iter().any(|shard| shard["first_offset"] != 0)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_into_fewer_shards_stores_the_oldest_records_first() {
     let (mut source, mut target) = (TestCluster::prepare_single(4), TestCluster::prepare_single(1));
@@ -42,14 +47,15 @@ async fn the_size_limit_waits_after_a_restore_only_if_it_would_drop_records() {
         wait_until("the limit applies or waits", WAIT_TIMEOUT, async || {
             target.store(1, r#"{app="one"}"#, &lines).await;
             let doctor = format!("{:?}", target.command(&["doctor", "--node", &target.url(1)]).await);
-            let shards: serde_json::Value =
-                serde_json::from_slice(&target.get(1, "/api/v1/shards").await.body).unwrap();
-            let has_dropped = shards.as_array().unwrap().iter().any(|shard| shard["first_offset"] != 0);
-            assert!(!(exceeds && has_dropped), "{shards}");
+            let has_dropped = has_dropped(target).await;
+            assert!(!(exceeds && has_dropped));
             if has_dropped || exceeds && doctor.contains("raise the limit") { Ok(()) } else { Err(doctor) }
         })
         .await;
     }
+    let later = url(&wide.dir.path().join("backups"));
+    wide.run(&["backup", "run", &later, "--node", &wide.url(1)]).await;
+    assert!(!containing(&wide.dir.path().join("backups/backups"), "2 MiB").is_empty(), "the limit is no mistake");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,6 +76,25 @@ async fn an_unfinished_restore_is_named_and_is_not_resumed_after_another() {
     run_ok(&into_used, &[]).await;
     run_ok(&into_idle[..5], &[]).await;
     assert!(run_failing(&into_idle, &[]).await.contains("stored twice"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_says_what_retention_has_dropped_and_what_it_will_drop_out_of_order() {
+    let source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    let mut target =
+        TestCluster::prepare_shards(1, 1, "[limits]\nhead_age_max = '1s'\n", "[retention]\nbytes = '2 MiB'\n");
+    target.start_all().await;
+    let lines: Vec<_> = (0..20_000_u32).map(|line| format!("{:032x}", xxh3_128(&line.to_le_bytes()))).collect();
+    wait_until("the limit drops records", WAIT_TIMEOUT, async || {
+        target.store(1, r#"{app="one"}"#, &lines).await;
+        if has_dropped(&target).await { Ok(()) } else { Err(String::new()) }
+    })
+    .await;
+    let (store, node) = (url(&source.path("backups")), target.url(1));
+    let output = target.command(&["restore", "--from", &store, "--to", &node, "--merge", "--other-retention"]).await;
+    let warnings = String::from_utf8_lossy(&output.stderr);
+    assert!(warnings.contains("has already dropped") && warnings.contains("other records"), "{output:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

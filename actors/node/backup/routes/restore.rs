@@ -120,7 +120,7 @@ async fn step(context: NodeContext, request: Request) -> Result<Response, Reques
             format!("set limits for {}", tenants.into_keys().collect::<Vec<_>>().join(", "))
         }
         RestoreStep::End { records } => {
-            report.warning = resume_size_limit(&context).await?;
+            report.warnings = resume_size_limit(&context, records).await?;
             format!("stored all {records} records")
         }
         RestoreStep::Tokens(tokens) => {
@@ -130,26 +130,44 @@ async fn step(context: NodeContext, request: Request) -> Result<Response, Reques
     Ok(audited(&report, format!("restore of backup {backup}: {action}")))
 }
 
-/// Ends the wait of `retention.bytes` if it would drop nothing. Otherwise it waits like a stricter limit, and this returns a warning.
-async fn resume_size_limit(context: &NodeContext) -> Result<Option<String>, RequestError> {
+/// Ends the wait of `retention.bytes` if it would drop nothing; otherwise it waits like a stricter limit. Returns the warnings.
+async fn resume_size_limit(context: &NodeContext, restored: u64) -> Result<Vec<String>, RequestError> {
     let is_supported = context.state.cluster().version() >= ClusterVersion::RECOVERY;
-    let Some(limit) = context.strictest_retention().bytes.filter(|_| is_supported) else { return Ok(None) };
+    let Some(limit) = context.strictest_retention().bytes.filter(|_| is_supported) else { return Ok(Vec::new()) };
     let (initial, mut families) = (context.state.shards().initial_count(), BTreeMap::<_, u64>::new());
+    let (mut dropped, mut stored, mut warnings) = (0, 0, Vec::new());
     for shard in (0..context.state.shards().count()).map(ShardId) {
-        let bytes: u64 = peer::ask_leader(context, shard, ExtendedRequest::Size).await.map_err(unavailable)?;
+        let size = peer::ask_leader::<(u64, u64, u64)>(context, shard, ExtendedRequest::Size);
+        let (bytes, first, next) = size.await.map_err(unavailable)?;
         *families.entry(shard.0 % initial).or_default() += bytes;
+        dropped += first;
+        stored += next;
     }
     let needed = families.into_values().max().unwrap_or(0).saturating_mul(initial.into());
     context.current_cluster().await.map_err(unavailable)?;
     record_settings(context, |settings| settings.size_limit_change(needed > limit.0)).await.map_err(unavailable)?;
-    Ok((needed > limit.0).then(|| {
-        format!(
+    if dropped > 0 {
+        warnings.push(format!(
+            "retention has already dropped {dropped} of this cluster's {stored} records. If the backup's are among them and are needed, \
+             restore into a new cluster with higher limits"
+        ));
+    }
+    if needed > limit.0 {
+        warnings.push(format!(
             "a shard has more than its share of `retention.bytes`, {limit}, and drops what it stored first from {}, or sooner if full \
-             disks stop writes. To keep everything, raise the limit to more than {} MiB before then",
+             disks stop writes. To keep what it has, raise the limit to more than {} MiB before then",
             context.end_of_wait(context.settings().restart_time()),
             needed.div_ceil(1 << 20)
-        )
-    }))
+        ));
+    }
+    if stored > restored {
+        warnings.push(format!(
+            "senders or the audit log have stored {} other records, which `retention.bytes` will drop before the older ones that were \
+             restored after them. Back up soon if they are needed",
+            stored - restored
+        ));
+    }
+    Ok(warnings)
 }
 
 fn check_batch(items: usize) -> Result<(), RequestError> {

@@ -16,7 +16,7 @@ mod pipelines;
 mod progress;
 mod rules;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -246,11 +246,18 @@ fn resume(saved: RestoreProgress, cluster: ClusterId, restores: &[RestoreProgres
         "this restore began before the cluster was recovered, which may have lost some of its records. Restore into a new cluster"
     );
     if !saved.finished {
-        let source = |restore: &RestoreProgress| restore.origin.as_ref().map(|origin| origin.cluster);
-        ensure!(
-            !restores.iter().any(|other| other.updated > saved.updated && source(other) == source(&saved)),
-            "another backup of the same cluster was restored since, so records would be stored twice: restore into a new cluster"
-        );
+        let sources = |restore: &RestoreProgress| -> BTreeSet<String> {
+            let origin = restore.origin.iter();
+            let ancestors = origin.clone().flat_map(|it| &it.history).flat_map(|it| it.ancestors.clone());
+            ancestors.chain(origin.map(|it| ClusterId(it.cluster).to_string())).collect()
+        };
+        let repeats =
+            |other: &&RestoreProgress| other.updated > saved.updated && !sources(other).is_disjoint(&sources(&saved));
+        if let Some(RestoreProgress { backup, .. }) = restores.iter().find(repeats) {
+            bail!(
+                "the restore of backup {backup} began since, so records would be stored twice: finish that one, or use a new cluster"
+            );
+        }
         ensure!(
             saved.is_fresh(now()),
             "this restore stopped at {}, too long ago to resume: the cluster can no longer deduplicate what it already stored. \
@@ -466,7 +473,7 @@ impl RestoreJob<'_> {
             try_join_all(overlapping.take(limits::RESTORE_SHARDS_AT_ONCE).map(|cursor| self.advance(cursor))).await?;
         }
         let records = manifest.records().saturating_sub(self.change(|state| state.progress.left_out));
-        if let Some(warning) = self.target.step(RestoreStep::End { records }).await?.and_then(|report| report.warning) {
+        for warning in self.target.step(RestoreStep::End { records }).await?.unwrap_or_default().warnings {
             self.change(|state| state.bar.end());
             eprintln!("warning: {warning}");
         }
