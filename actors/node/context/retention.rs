@@ -89,15 +89,12 @@ impl NodeContext {
         (RetentionLimits { bytes, ..wanted }, in_force)
     }
 
-    /// Returns this node's settings without the limits that are still waiting, which may be a mistake.
+    /// Returns this node's settings without the limits that are still waiting. A cluster that attaches the tier applies these at once.
     pub fn settled_retention(&self) -> RetentionSettings {
         let settings = self.config().cluster.retention.clone();
         let Some(accepted) = self.state.time().accepted_retention() else { return settings };
         let RetentionLimits { age, bytes } = accepted.in_force.loosest(settings.limits());
-        // A size limit that waits because of a restore is no mistake.
-        let is_restored = self.state.cluster().borrow().catalogue().version::<RestoreProgress>().0 > 0;
-        let bytes = bytes.map(ByteSize).or(settings.bytes.filter(|_| is_restored));
-        RetentionSettings { age: age.map(ConfigDuration), bytes, ..settings }
+        RetentionSettings { age: age.map(ConfigDuration), bytes: bytes.map(ByteSize), ..settings }
     }
 
     /// Returns this node's settings with the stricter limits that are in force or wait, because other nodes' settings have them.
