@@ -55,7 +55,10 @@ async fn the_size_limit_waits_after_a_restore_only_if_it_would_drop_records() {
     }
     let later = url(&wide.dir.path().join("backups"));
     wide.run(&["backup", "run", &later, "--node", &wide.url(1)]).await;
-    assert!(!containing(&wide.dir.path().join("backups/backups"), "2 MiB").is_empty(), "the limit is no mistake");
+    assert!(
+        containing(&wide.dir.path().join("backups/backups"), "2 MiB").is_empty(),
+        "a waiting limit is not handed on"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -74,7 +77,8 @@ async fn an_unfinished_restore_is_named_and_is_not_resumed_after_another() {
     used.store(1, r#"{app="new"}"#, &["line".to_owned()]).await;
     assert!(run_failing(&into_used[..5], &[]).await.contains(&format!("--backup {first}")));
     run_ok(&into_used, &[]).await;
-    run_ok(&into_idle[..5], &[]).await;
+    assert!(run_failing(&into_idle[..5], &[]).await.contains("may still be running"));
+    run_ok(&[&into_idle[..5], &["--merge"]].concat(), &[]).await;
     assert!(run_failing(&into_idle, &[]).await.contains("stored twice"));
 }
 

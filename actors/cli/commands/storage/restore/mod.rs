@@ -151,15 +151,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Some(saved) => resume(saved, cluster, restores)?,
         None => {
             let drops_by_size = !args.other_retention && retention.is_some_and(|it| it.bytes.is_some());
-            let shards = target.client.json::<Vec<IgnoredAny>>(&Request::get("/api/v1/shards")).await?.len();
-            if target.has_records(u32::try_from(shards)?).await? {
-                check_merge(args.merge, drops_by_size, restores)?;
-                target.check_unrelated(&store, &manifest, cluster).await?;
-            }
-            let origin = target.history.as_ref().map(|_| RestoreOrigin::new(&manifest, args.from.to_string()));
-            let keeps_partitions = origin.is_some() && shards == manifest.shards.len();
-            let new = RestoreProgress::new(&manifest.id, cluster, now());
-            RestoreProgress { origin, keeps_partitions, deletes: ids.clone(), ..new }
+            let new = RestoreProgress { deletes: ids.clone(), ..RestoreProgress::new(&manifest.id, cluster, now()) };
+            begin(&target, (&store, &args.from), &manifest, new, (args.merge, drops_by_size)).await?
         }
     };
     deletes::warn_of_cancelled(&mut progress, &ids);
@@ -180,6 +173,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         restore_ingest_settings(&target, saved, &mut progress).await?;
     }
     target.save_progress(&store, &progress).await?;
+    // Of two that begin at once, at least one sees the other now.
+    if !args.merge && restores.iter().all(|known| known.backup != manifest.id) {
+        target.check_alone().await?;
+    }
     if progress.finished {
         let rest = describe_rest(&progress, saved.as_ref());
         say!("backup {} was already restored into this cluster; {rest}", manifest.id)?;
@@ -240,6 +237,26 @@ async fn restore_ingest_settings(
     Ok(())
 }
 
+/// Checks that a new restore may begin, and returns its progress.
+async fn begin(
+    target: &RestoreTarget,
+    (store, url): (&BackupStore, &BackupStoreUrl),
+    manifest: &BackupManifest,
+    new: RestoreProgress,
+    (merge, drops_by_size): (bool, bool),
+) -> Result<RestoreProgress> {
+    if !merge {
+        target.check_alone().await?;
+    }
+    let shards = target.client.json::<Vec<IgnoredAny>>(&Request::get("/api/v1/shards")).await?.len();
+    if target.has_records(u32::try_from(shards)?).await? {
+        check_merge(merge, drops_by_size)?;
+        target.check_unrelated(store, manifest, ClusterId(new.cluster)).await?;
+    }
+    let origin = target.history.as_ref().map(|_| RestoreOrigin::new(manifest, url.to_string()));
+    Ok(RestoreProgress { keeps_partitions: origin.is_some() && shards == manifest.shards.len(), origin, ..new })
+}
+
 fn resume(saved: RestoreProgress, cluster: ClusterId, restores: &[RestoreProgress]) -> Result<RestoreProgress> {
     ensure!(
         saved.cluster == cluster.0,
@@ -270,10 +287,7 @@ fn resume(saved: RestoreProgress, cluster: ClusterId, restores: &[RestoreProgres
 }
 
 /// Fails unless the user wants to restore into a cluster that has records.
-fn check_merge(merge: bool, drops_by_size: bool, restores: &[RestoreProgress]) -> Result<()> {
-    if let Some(RestoreProgress { backup, .. }) = restores.iter().find(|it| !it.finished && !merge) {
-        bail!("the restore of another backup is unfinished: resume it with `--backup {backup}`, or use a new cluster");
-    }
+fn check_merge(merge: bool, drops_by_size: bool) -> Result<()> {
     ensure!(
         merge,
         "the cluster already has records: restore into an empty cluster, or pass --merge if senders already write to it"

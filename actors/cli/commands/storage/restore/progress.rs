@@ -50,6 +50,17 @@ impl RestoreTarget {
             .map(drop)
     }
 
+    /// Fails if the restore of another backup is unfinished, because both may store the same records.
+    pub(super) async fn check_alone(&self) -> Result<()> {
+        let restores = history(&self.client).await?.unwrap_or_default().restores;
+        let Some(other) = restores.iter().find(|it| !it.finished && it.backup != self.backup) else { return Ok(()) };
+        bail!(
+            "the restore of another backup is unfinished, and may still be running. Resume it with `--backup {}`, or use a new \
+             cluster. If it has stopped without storing a record, pass --merge",
+            other.backup
+        )
+    }
+
     /// Returns true if a shard's leader has records, other than the audit log that a secured cluster writes on its own.
     pub(super) async fn has_records(&self, shards: u32) -> Result<bool> {
         #[derive(Deserialize)]
@@ -67,7 +78,13 @@ impl RestoreTarget {
             loop {
                 let path = format!("/api/v1/shards/{shard}/records?from={from}&limit={PAGE_RECORDS}&source=leader");
                 let headers = [("accept", "application/json")];
-                let page: RecordTenantsPage = self.request_json(Method::GET, &path, &headers, Bytes::new()).await?;
+                let response = self.client.request(Method::GET, &path, &headers, Bytes::new()).await?;
+                let page: RecordTenantsPage = match response.status {
+                    StatusCode::OK => serde_json::from_slice(&response.body).context("unexpected response")?,
+                    // Retention has dropped some.
+                    StatusCode::GONE => return Ok(true),
+                    status => return Err(refusal(&path, status, &response.text())),
+                };
                 if page.records.iter().any(|record| record.tenant != AUDIT_TENANT) {
                     return Ok(true);
                 }
