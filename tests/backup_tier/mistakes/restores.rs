@@ -62,24 +62,23 @@ async fn the_size_limit_waits_after_a_restore_only_if_it_would_drop_records() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unfinished_restore_is_named_and_is_not_resumed_after_another() {
-    let (source, idle, used) =
+async fn a_cluster_restores_only_one_of_two_related_backups() {
+    let (source, failed, raced) =
         tokio::join!(Source::start(1, "1h"), TestCluster::start(1, ""), TestCluster::start(1, ""));
-    let ((first, _), backups) = (source.back_up(1, "backups").await, source.path("backups"));
-    let (store, nodes) = (url(&backups), [idle.url(1), used.url(1)]);
-    let [into_idle, into_used] =
-        nodes.each_ref().map(|node| ["restore", "--from", &store, "--to", node, "--backup", &first]);
+    let ((first, _), (second, _)) = (source.back_up(1, "backups").await, source.back_up(1, "backups").await);
+    let (backups, nodes) = (source.path("backups"), [failed.url(1), raced.url(1)]);
+    let store = url(&backups);
+    let restore = |node: usize, id| ["restore", "--from", &store, "--merge", "--to", &nodes[node], "--backup", id];
     fs::rename(backups.join("segments"), source.path("away")).unwrap();
-    tokio::join!(run_failing(&into_idle, &[]), run_failing(&into_used, &[]));
+    run_failing(&restore(0, &first), &[]).await;
     fs::rename(source.path("away"), backups.join("segments")).unwrap();
-    source.back_up(1, "backups").await;
+    assert!(run_failing(&restore(0, &second), &[]).await.contains(&format!("--backup {first}")));
+    run_ok(&restore(0, &first), &[]).await;
 
-    used.store(1, r#"{app="new"}"#, &["line".to_owned()]).await;
-    assert!(run_failing(&into_used[..5], &[]).await.contains(&format!("--backup {first}")));
-    run_ok(&into_used, &[]).await;
-    assert!(run_failing(&into_idle[..5], &[]).await.contains("may still be running"));
-    run_ok(&[&into_idle[..5], &["--merge"]].concat(), &[]).await;
-    assert!(run_failing(&into_idle, &[]).await.contains("stored twice"));
+    let (one, other) = (restore(1, &first), restore(1, &second));
+    let (one, other) = tokio::join!(raced.command(&one), raced.command(&other));
+    assert!(!(one.status.success() && other.status.success()), "{one:?} {other:?}");
+    assert!(raced.query(1, r#"{service_name="api"}"#).await.len() <= 4 * EACH);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -16,7 +16,7 @@ mod pipelines;
 mod progress;
 mod rules;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -145,14 +145,22 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     }
     let target = RestoreTarget { history: progress::history(&client).await?, client, backup: manifest.id.clone() };
     let own = target.history.as_ref().map_or(&[][..], |history| &history.deletes);
-    let restores = target.history.as_ref().map_or(&[][..], |history| &history.restores);
     let (ids, deletions) = deletes::load(&store, &manifest, args.later_deletes, (cluster, own)).await?;
     let mut progress = match target.saved_progress(&store, cluster).await? {
-        Some(saved) => resume(saved, cluster, restores)?,
+        Some(saved) => resume(saved, cluster)?,
         None => {
             let drops_by_size = !args.other_retention && retention.is_some_and(|it| it.bytes.is_some());
-            let new = RestoreProgress { deletes: ids.clone(), ..RestoreProgress::new(&manifest.id, cluster, now()) };
-            begin(&target, (&store, &args.from), &manifest, new, (args.merge, drops_by_size)).await?
+            let shards = target.client.json::<Vec<IgnoredAny>>(&Request::get("/api/v1/shards")).await?.len();
+            let origin = target.history.as_ref().map(|_| RestoreOrigin::new(&manifest, args.from.to_string()));
+            let keeps_partitions = origin.is_some() && shards == manifest.shards.len();
+            let new = RestoreProgress::new(&manifest.id, cluster, now());
+            let new = RestoreProgress { origin, keeps_partitions, deletes: ids.clone(), ..new };
+            target.check_alone(&new).await?;
+            if target.has_records(u32::try_from(shards)?).await? {
+                check_merge(args.merge, drops_by_size)?;
+                target.check_unrelated(&store, &manifest, cluster).await?;
+            }
+            new
         }
     };
     deletes::warn_of_cancelled(&mut progress, &ids);
@@ -173,14 +181,12 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         restore_ingest_settings(&target, saved, &mut progress).await?;
     }
     target.save_progress(&store, &progress).await?;
-    // Of two that begin at once, at least one sees the other now.
-    if !args.merge && restores.iter().all(|known| known.backup != manifest.id) {
-        target.check_alone().await?;
-    }
     if progress.finished {
         let rest = describe_rest(&progress, saved.as_ref());
         say!("backup {} was already restored into this cluster; {rest}", manifest.id)?;
     } else {
+        // Of two that begin at once, at least one sees the other's progress now.
+        target.check_alone(&progress).await?;
         progress = restore_records(&store, &target, &manifest, progress, deletions.into()).await?;
         let own = progress::history(&target.client).await?.unwrap_or_default().deletes;
         deletes::check_none_missed(&store, &manifest, &progress, own).await?;
@@ -237,44 +243,12 @@ async fn restore_ingest_settings(
     Ok(())
 }
 
-/// Checks that a new restore may begin, and returns its progress.
-async fn begin(
-    target: &RestoreTarget,
-    (store, url): (&BackupStore, &BackupStoreUrl),
-    manifest: &BackupManifest,
-    new: RestoreProgress,
-    (merge, drops_by_size): (bool, bool),
-) -> Result<RestoreProgress> {
-    if !merge {
-        target.check_alone().await?;
-    }
-    let shards = target.client.json::<Vec<IgnoredAny>>(&Request::get("/api/v1/shards")).await?.len();
-    if target.has_records(u32::try_from(shards)?).await? {
-        check_merge(merge, drops_by_size)?;
-        target.check_unrelated(store, manifest, ClusterId(new.cluster)).await?;
-    }
-    let origin = target.history.as_ref().map(|_| RestoreOrigin::new(manifest, url.to_string()));
-    Ok(RestoreProgress { keeps_partitions: origin.is_some() && shards == manifest.shards.len(), origin, ..new })
-}
-
-fn resume(saved: RestoreProgress, cluster: ClusterId, restores: &[RestoreProgress]) -> Result<RestoreProgress> {
+fn resume(saved: RestoreProgress, cluster: ClusterId) -> Result<RestoreProgress> {
     ensure!(
         saved.cluster == cluster.0,
         "this restore began before the cluster was recovered, which may have lost some of its records. Restore into a new cluster"
     );
     if !saved.finished {
-        let sources = |restore: &RestoreProgress| -> BTreeSet<String> {
-            let origin = restore.origin.iter();
-            let ancestors = origin.clone().flat_map(|it| &it.history).flat_map(|it| it.ancestors.clone());
-            ancestors.chain(origin.map(|it| ClusterId(it.cluster).to_string())).collect()
-        };
-        let repeats =
-            |other: &&RestoreProgress| other.updated > saved.updated && !sources(other).is_disjoint(&sources(&saved));
-        if let Some(RestoreProgress { backup, .. }) = restores.iter().find(repeats) {
-            bail!(
-                "the restore of backup {backup} began since, so records would be stored twice: finish that one, or use a new cluster"
-            );
-        }
         ensure!(
             saved.is_fresh(now()),
             "this restore stopped at {}, too long ago to resume: the cluster can no longer deduplicate what it already stored. \

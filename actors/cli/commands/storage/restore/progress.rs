@@ -1,5 +1,7 @@
 //! Where a restore keeps its progress, and whether a new one may begin.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
@@ -50,14 +52,20 @@ impl RestoreTarget {
             .map(drop)
     }
 
-    /// Fails if the restore of another backup is unfinished, because both may store the same records.
-    pub(super) async fn check_alone(&self) -> Result<()> {
+    /// Fails if the restore of a related backup has ever begun here. Even one that has stored nothing may still be running.
+    pub(super) async fn check_alone(&self, own: &RestoreProgress) -> Result<()> {
+        let sources = |restore: &RestoreProgress| -> BTreeSet<String> {
+            let origin = restore.origin.iter();
+            let ancestors = origin.clone().flat_map(|it| &it.history).flat_map(|it| it.ancestors.clone());
+            ancestors.chain(origin.map(|it| ClusterId(it.cluster).to_string())).collect()
+        };
         let restores = history(&self.client).await?.unwrap_or_default().restores;
-        let Some(other) = restores.iter().find(|it| !it.finished && it.backup != self.backup) else { return Ok(()) };
+        let is_related =
+            |other: &&RestoreProgress| other.backup != own.backup && !sources(other).is_disjoint(&sources(own));
+        let Some(RestoreProgress { backup, finished, .. }) = restores.iter().find(is_related) else { return Ok(()) };
+        let resume = if *finished { String::new() } else { format!("resume that with `--backup {backup}`, or ") };
         bail!(
-            "the restore of another backup is unfinished, and may still be running. Resume it with `--backup {}`, or use a new \
-             cluster. If it has stopped without storing a record, pass --merge",
-            other.backup
+            "this cluster has a restore of the related backup {backup}, so records would be stored twice: {resume}restore into a new cluster"
         )
     }
 
