@@ -101,6 +101,24 @@ async fn a_restore_says_what_retention_has_dropped_and_what_it_will_drop_out_of_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_reports_what_a_relative_deleted_meanwhile_and_a_retention_that_the_backup_lacks() {
+    let (mut source, target) = tokio::join!(Source::start(1, "1h"), TestCluster::start(1, ""));
+    source.back_up(1, "backups").await;
+    let (store, node) = (url(&source.path("backups")), target.url(1));
+    source.restart(lose).await;
+    run_ok(&["restore", "--from", &store, "--to", &source.world.url(1)], &[]).await;
+    target.run(&["tenant", "set", "fake", "--retention", "365d", "--node", &node]).await;
+    let restore = ["restore", "--from", &store, "--to", &node, "--later-deletes", "apply"];
+    assert!(format!("{:?}", target.command(&restore).await).contains("has a retention only in this cluster"));
+    let request = source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    target.forget_restore_progress().await;
+    assert!(run_failing(&restore, &[]).await.contains(&request));
+    let again = target.command(&restore).await;
+    assert!(again.status.success() && format!("{again:?}").contains(&request), "{again:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_that_fails_still_frees_the_deleted_ones() {
     let source = Source::start(1, "1h").await;
     let ((id, _), store) = (source.back_up(1, "backups").await, source.path("backups"));

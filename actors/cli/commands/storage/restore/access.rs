@@ -1,7 +1,10 @@
 //! Restores tenant limits and tokens, and reports what was skipped.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, Result, ensure};
 use millpond_api::restore::{RestoreStep, RestoredToken};
+use millpond_core::access::TenantLimits;
 use millpond_core::backup::{BackupAccess, BackupManifest, BackupToken, TenantLimitsRestorePlan};
 use millpond_core::limits;
 
@@ -42,10 +45,20 @@ pub(super) async fn plan(
     saved: &BackupAccess,
     other_retention: bool,
 ) -> Result<TenantLimitsRestorePlan> {
-    if saved.tenants.is_empty() {
-        return Ok(TenantLimitsRestorePlan::default());
+    let present: BTreeMap<String, TenantLimits> = match fetch_json(nodes, "/api/v1/tenants").await {
+        // The oldest clusters have no limits.
+        Err(_) if saved.tenants.is_empty() => BTreeMap::new(),
+        present => present?,
+    };
+    for (tenant, _) in
+        present.iter().filter(|(tenant, it)| it.retention_seconds.is_some() && !saved.tenants.contains_key(*tenant))
+    {
+        let tenant = names([tenant]);
+        eprintln!(
+            "warning: tenant {tenant} has a retention only in this cluster, which may hide restored records; see `millpond tenant list`"
+        );
     }
-    let plan = saved.plan_limits(&fetch_json(nodes, "/api/v1/tenants").await?);
+    let plan = saved.plan_limits(&present);
     ensure!(
         other_retention || plan.other_retention.is_empty(),
         "these tenants have a different retention in this cluster than in the backup: {}. Run `millpond tenant clear` for each to \

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use millpond_actors::backup::store::BackupStore;
 use millpond_core::backup::{BackupManifest, RestoreProgress, SavedDelete};
@@ -24,6 +24,25 @@ pub(crate) enum LaterDeletes {
     Ignore,
 }
 
+/// Returns the requests of the other clusters that have the backup's records, unless they are to be ignored.
+async fn of_relatives(
+    store: &BackupStore,
+    manifest: &BackupManifest,
+    choice: Option<LaterDeletes>,
+    target: ClusterId,
+) -> Result<Vec<SavedDelete>> {
+    let (lineage, mut later) = (store.lineage().await?, Vec::new());
+    // Below cluster version 11, a backup does not say which requests of its ancestors were applied already.
+    let ignored = if manifest.history.is_none() { lineage.ancestors(manifest.cluster()) } else { BTreeSet::new() };
+    for cluster in &lineage.relatives(manifest.cluster()) - &ignored {
+        if cluster != target && choice != Some(LaterDeletes::Ignore) {
+            later.extend(saved_deletes(store, cluster).await?.into_iter().map(SavedDelete::at_any_offset));
+        }
+    }
+    later.retain(|later| !manifest.history.iter().any(|history| history.inherited_deletes.contains(&later.id)));
+    Ok(later)
+}
+
 /// Returns the ids of the requests that the store and the target have, and the records that they delete.
 pub(super) async fn load(
     store: &BackupStore,
@@ -33,21 +52,12 @@ pub(super) async fn load(
 ) -> Result<(BTreeSet<String>, Vec<Arc<Deletion>>)> {
     let own = saved_deletes(store, manifest.cluster()).await?;
     let mut saved: Vec<_> = own.into_iter().map(|saved| saved.for_backup(manifest.ended)).collect();
-    let mut later = Vec::new();
-    let lineage = store.lineage().await?;
-    // Below cluster version 11, a backup does not say which requests of its ancestors were applied already.
-    let ignored = if manifest.history.is_none() { lineage.ancestors(manifest.cluster()) } else { BTreeSet::new() };
-    for cluster in &lineage.relatives(manifest.cluster()) - &ignored {
-        let list = match choice {
-            _ if cluster == target => &mut saved,
-            Some(LaterDeletes::Ignore) => continue,
-            Some(LaterDeletes::Apply) | None => &mut later,
-        };
-        list.extend(saved_deletes(store, cluster).await?.into_iter().map(SavedDelete::at_any_offset));
+    if store.lineage().await?.relatives(manifest.cluster()).contains(&target) {
+        saved.extend(saved_deletes(store, target).await?.into_iter().map(SavedDelete::at_any_offset));
     }
+    let mut later = of_relatives(store, manifest, choice, target).await?;
     // A recovered cluster saves the requests that it has inherited once more.
     later.retain(|later| saved.iter().all(|own| own.id != later.id));
-    later.retain(|later| !manifest.history.iter().any(|history| history.inherited_deletes.contains(&later.id)));
     ensure!(
         later.is_empty() || choice.is_some(),
         "records were deleted in a cluster that was restored or recovered from this one or from its source, or in that source. To \
@@ -78,23 +88,17 @@ pub(super) fn warn_of_cancelled(progress: &mut RestoreProgress, ids: &BTreeSet<S
     progress.deletes.retain(|id| ids.contains(id));
 }
 
-/// Fails if either cluster got a request after the first attempt began, because some of its records may have been stored by then.
-pub(super) async fn check_none_missed(
+/// Describes the requests that the first attempt did not apply, if there are any. Some of their records may have been stored by then.
+pub(super) async fn missed(
     store: &BackupStore,
     manifest: &BackupManifest,
-    progress: &RestoreProgress,
+    (progress, choice): (&RestoreProgress, Option<LaterDeletes>),
     of_target: Vec<SavedDelete>,
-) -> Result<()> {
+) -> Result<Option<String>> {
     let mut missed = saved_deletes(store, manifest.cluster()).await?;
     missed.retain(|saved| manifest.may_hold(saved));
+    missed.extend(of_relatives(store, manifest, choice, ClusterId(progress.cluster)).await?);
     missed.extend(of_target);
     missed.retain(|saved| !progress.deletes.contains(&saved.id));
-    if missed.is_empty() {
-        return Ok(());
-    }
-    bail!(
-        "the records are restored, but these delete requests were made after the restore began, so some of their records may be among \
-         them. Repeat each in this cluster with `millpond delete`, then run this command again:\n{}",
-        missed.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
-    )
+    Ok((!missed.is_empty()).then(|| missed.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")))
 }

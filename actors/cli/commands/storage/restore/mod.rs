@@ -155,7 +155,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             let keeps_partitions = origin.is_some() && shards == manifest.shards.len();
             let new = RestoreProgress::new(&manifest.id, cluster, now());
             let new = RestoreProgress { origin, keeps_partitions, deletes: ids.clone(), ..new };
-            target.check_alone(&new).await?;
+            target.check_alone(&store, &new, args.merge).await?;
             if target.has_records(u32::try_from(shards)?).await? {
                 check_merge(args.merge, drops_by_size)?;
                 target.check_unrelated(&store, &manifest, cluster).await?;
@@ -181,31 +181,54 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         restore_ingest_settings(&target, saved, &mut progress).await?;
     }
     target.save_progress(&store, &progress).await?;
+    let choice = args.later_deletes;
     if progress.finished {
         let rest = describe_rest(&progress, saved.as_ref());
         say!("backup {} was already restored into this cluster; {rest}", manifest.id)?;
+        if let Some(missed) = deletes::missed(&store, &manifest, (&progress, choice), Vec::new()).await? {
+            eprintln!(
+                "warning: the restore did not apply these delete requests; repeat each here, unless you have:\n{missed}"
+            );
+        }
     } else {
         // Of two that begin at once, at least one sees the other's progress now.
-        target.check_alone(&progress).await?;
+        target.check_alone(&store, &progress, true).await?;
         progress = restore_records(&store, &target, &manifest, progress, deletions.into()).await?;
         let own = progress::history(&target.client).await?.unwrap_or_default().deletes;
-        deletes::check_none_missed(&store, &manifest, &progress, own).await?;
+        if let Some(missed) = deletes::missed(&store, &manifest, (&progress, choice), own).await? {
+            bail!(
+                "the records are restored, but these delete requests were made after the restore began, so some of their records may be \
+                 among them. Repeat each in this cluster with `millpond delete`, then run this command again:\n{missed}"
+            );
+        }
     }
+    finish(&store, &target, saved, progress, (args.no_rules, args.tokens)).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Restores the rules and, if asked to, the tokens.
+async fn finish(
+    store: &BackupStore,
+    target: &RestoreTarget,
+    saved: Option<BackupAccess>,
+    mut progress: RestoreProgress,
+    (no_rules, with_tokens): (bool, bool),
+) -> Result<()> {
     // Rules come after the records, or they would alert on an empty cluster and on every restored record.
     if let Some(saved) = saved.as_ref().filter(|saved| !saved.rules.is_empty() && !progress.rules) {
-        progress.rules = rules::restore(&target, &saved.rules, args.no_rules).await?;
-        target.save_progress(&store, &progress).await?;
+        progress.rules = rules::restore(target, &saved.rules, no_rules).await?;
+        target.save_progress(store, &progress).await?;
     }
-    let Some(saved) = saved.filter(|saved| !saved.tokens.is_empty()) else { return Ok(ExitCode::SUCCESS) };
+    let Some(saved) = saved.filter(|saved| !saved.tokens.is_empty()) else { return Ok(()) };
     if progress.tokens {
         say!("its tokens were already restored")?;
-    } else if args.tokens {
-        access::restore_tokens(&target, &saved.tokens).await?;
-        target.save_progress(&store, &RestoreProgress { tokens: true, ..progress }).await?;
+    } else if with_tokens {
+        access::restore_tokens(target, &saved.tokens).await?;
+        target.save_progress(store, &RestoreProgress { tokens: true, ..progress }).await?;
     } else {
         say!("{}", access::skipped_tokens_notice(&saved.tokens))?;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Returns the target cluster's id and its retention settings.

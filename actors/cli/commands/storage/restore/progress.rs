@@ -52,21 +52,33 @@ impl RestoreTarget {
             .map(drop)
     }
 
-    /// Fails if the restore of a related backup has ever begun here. Even one that has stored nothing may still be running.
-    pub(super) async fn check_alone(&self, own: &RestoreProgress) -> Result<()> {
+    /// Fails if the restore of a related backup has ever begun here: even one that has stored nothing may still be running. An unfinished
+    /// restore of an unrelated one has left its limits and pipelines, and is accepted only in a `merge`.
+    pub(super) async fn check_alone(&self, store: &BackupStore, own: &RestoreProgress, merge: bool) -> Result<()> {
+        let lineage = store.lineage().await?;
         let sources = |restore: &RestoreProgress| -> BTreeSet<String> {
-            let origin = restore.origin.iter();
-            let ancestors = origin.clone().flat_map(|it| &it.history).flat_map(|it| it.ancestors.clone());
-            ancestors.chain(origin.map(|it| ClusterId(it.cluster).to_string())).collect()
+            let Some(origin) = &restore.origin else { return BTreeSet::new() };
+            let cluster = ClusterId(origin.cluster);
+            let known = lineage.ancestors(cluster).into_iter().chain([cluster]).map(|id| id.to_string());
+            known.chain(origin.history.iter().flat_map(|history| history.ancestors.clone())).collect()
         };
-        let restores = history(&self.client).await?.unwrap_or_default().restores;
-        let is_related =
-            |other: &&RestoreProgress| other.backup != own.backup && !sources(other).is_disjoint(&sources(own));
-        let Some(RestoreProgress { backup, finished, .. }) = restores.iter().find(is_related) else { return Ok(()) };
-        let resume = if *finished { String::new() } else { format!("resume that with `--backup {backup}`, or ") };
-        bail!(
-            "this cluster has a restore of the related backup {backup}, so records would be stored twice: {resume}restore into a new cluster"
-        )
+        for other in
+            history(&self.client).await?.unwrap_or_default().restores.iter().filter(|it| it.backup != own.backup)
+        {
+            let (backup, is_related) = (&other.backup, !sources(other).is_disjoint(&sources(own)));
+            let advice = format!("resume it with `--backup {backup}`, or restore into a new cluster");
+            match (is_related, other.finished) {
+                (true, true) => bail!(
+                    "the cluster already has records of the related backup {backup}, which would be stored twice: restore into a new cluster"
+                ),
+                (true, false) => {
+                    bail!("the restore of a related backup is unfinished, so records would be stored twice: {advice}")
+                }
+                (false, false) if !merge => bail!("the restore of another cluster's backup is unfinished: {advice}"),
+                (false, _) => {}
+            }
+        }
+        Ok(())
     }
 
     /// Returns true if a shard's leader has records, other than the audit log that a secured cluster writes on its own.
