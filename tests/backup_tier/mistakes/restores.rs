@@ -113,7 +113,8 @@ async fn a_restore_reports_what_a_relative_deleted_meanwhile_and_a_retention_tha
     let request = source.delete_marked().await;
     source.wait_for_saved_requests(1).await;
     target.forget_restore_progress().await;
-    assert!(run_failing(&restore, &[]).await.contains(&request));
+    let error = run_failing(&restore, &[]).await;
+    assert!(error.split_once("do NOT repeat").is_some_and(|(_, listed)| listed.contains(&request)), "{error}");
     let again = target.command(&restore).await;
     assert!(again.status.success() && format!("{again:?}").contains(&request), "{again:?}");
 }

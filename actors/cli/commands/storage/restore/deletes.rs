@@ -24,18 +24,17 @@ pub(crate) enum LaterDeletes {
     Ignore,
 }
 
-/// Returns the requests of the other clusters that have the backup's records, unless they are to be ignored.
-async fn of_relatives(
+/// Returns the requests of the other clusters that have the backup's records.
+pub(super) async fn of_relatives(
     store: &BackupStore,
     manifest: &BackupManifest,
-    choice: Option<LaterDeletes>,
     target: ClusterId,
 ) -> Result<Vec<SavedDelete>> {
     let (lineage, mut later) = (store.lineage().await?, Vec::new());
     // Below cluster version 11, a backup does not say which requests of its ancestors were applied already.
     let ignored = if manifest.history.is_none() { lineage.ancestors(manifest.cluster()) } else { BTreeSet::new() };
     for cluster in &lineage.relatives(manifest.cluster()) - &ignored {
-        if cluster != target && choice != Some(LaterDeletes::Ignore) {
+        if cluster != target {
             later.extend(saved_deletes(store, cluster).await?.into_iter().map(SavedDelete::at_any_offset));
         }
     }
@@ -47,7 +46,7 @@ async fn of_relatives(
 pub(super) async fn load(
     store: &BackupStore,
     manifest: &BackupManifest,
-    choice: Option<LaterDeletes>,
+    (choice, relatives): (Option<LaterDeletes>, &[SavedDelete]),
     (target, of_target): (ClusterId, &[SavedDelete]),
 ) -> Result<(BTreeSet<String>, Vec<Arc<Deletion>>)> {
     let own = saved_deletes(store, manifest.cluster()).await?;
@@ -55,7 +54,7 @@ pub(super) async fn load(
     if store.lineage().await?.relatives(manifest.cluster()).contains(&target) {
         saved.extend(saved_deletes(store, target).await?.into_iter().map(SavedDelete::at_any_offset));
     }
-    let mut later = of_relatives(store, manifest, choice, target).await?;
+    let mut later = if choice == Some(LaterDeletes::Ignore) { Vec::new() } else { relatives.to_vec() };
     // A recovered cluster saves the requests that it has inherited once more.
     later.retain(|later| saved.iter().all(|own| own.id != later.id));
     ensure!(
@@ -88,17 +87,27 @@ pub(super) fn warn_of_cancelled(progress: &mut RestoreProgress, ids: &BTreeSet<S
     progress.deletes.retain(|id| ids.contains(id));
 }
 
-/// Describes the requests that the first attempt did not apply, if there are any. Some of their records may have been stored by then.
+/// Describes the requests that were neither applied by the first attempt nor `ignored`, if there are any. Some of their records may have
+/// been stored.
 pub(super) async fn missed(
     store: &BackupStore,
     manifest: &BackupManifest,
-    (progress, choice): (&RestoreProgress, Option<LaterDeletes>),
+    (progress, ignored): (&RestoreProgress, &[SavedDelete]),
     of_target: Vec<SavedDelete>,
 ) -> Result<Option<String>> {
-    let mut missed = saved_deletes(store, manifest.cluster()).await?;
-    missed.retain(|saved| manifest.may_hold(saved));
-    missed.extend(of_relatives(store, manifest, choice, ClusterId(progress.cluster)).await?);
-    missed.extend(of_target);
-    missed.retain(|saved| !progress.deletes.contains(&saved.id));
-    Ok((!missed.is_empty()).then(|| missed.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")))
+    let mut own = saved_deletes(store, manifest.cluster()).await?;
+    own.retain(|saved| manifest.may_hold(saved));
+    own.extend(of_target);
+    let mut others = of_relatives(store, manifest, ClusterId(progress.cluster)).await?;
+    others.retain(|other| own.iter().chain(ignored).all(|known| known.id != other.id));
+    let describe = |requests: &[SavedDelete]| -> Vec<String> {
+        requests.iter().filter(|saved| !progress.deletes.contains(&saved.id)).map(SavedDelete::summary).collect()
+    };
+    let (mut lines, others) = (describe(&own), describe(&others));
+    if !others.is_empty() {
+        let advice = "Another cluster with the same records made the following. If it is only a copy, do NOT repeat them, and pass \
+                      `--later-deletes ignore`:";
+        lines.extend([advice.to_owned()].into_iter().chain(others));
+    }
+    Ok((!lines.is_empty()).then(|| lines.join("\n")))
 }

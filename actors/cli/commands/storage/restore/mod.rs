@@ -145,7 +145,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     }
     let target = RestoreTarget { history: progress::history(&client).await?, client, backup: manifest.id.clone() };
     let own = target.history.as_ref().map_or(&[][..], |history| &history.deletes);
-    let (ids, deletions) = deletes::load(&store, &manifest, args.later_deletes, (cluster, own)).await?;
+    let relatives = deletes::of_relatives(&store, &manifest, cluster).await?;
+    let (ids, deletions) = deletes::load(&store, &manifest, (args.later_deletes, &relatives), (cluster, own)).await?;
     let mut progress = match target.saved_progress(&store, cluster).await? {
         Some(saved) => resume(saved, cluster)?,
         None => {
@@ -164,13 +165,12 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         }
     };
     deletes::warn_of_cancelled(&mut progress, &ids);
-    let limits = match &saved {
-        Some(saved) if !progress.limits => access::plan(&nodes, saved, args.other_retention).await?,
-        Some(_) => TenantLimitsRestorePlan::default(),
-        None => {
-            say!("{}", access::not_saved_warning(&manifest))?;
-            TenantLimitsRestorePlan::default()
-        }
+    if saved.is_none() {
+        say!("{}", access::not_saved_warning(&manifest))?;
+    }
+    let limits = match saved.as_ref().filter(|_| !progress.limits) {
+        Some(saved) => access::plan(&nodes, saved, args.other_retention).await?,
+        None => TenantLimitsRestorePlan::default(),
     };
     if !progress.finished {
         target.step(RestoreStep::Begin).await?;
@@ -181,11 +181,11 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         restore_ingest_settings(&target, saved, &mut progress).await?;
     }
     target.save_progress(&store, &progress).await?;
-    let choice = args.later_deletes;
+    let ignored = if args.later_deletes == Some(LaterDeletes::Ignore) { &relatives[..] } else { &[] };
     if progress.finished {
         let rest = describe_rest(&progress, saved.as_ref());
         say!("backup {} was already restored into this cluster; {rest}", manifest.id)?;
-        if let Some(missed) = deletes::missed(&store, &manifest, (&progress, choice), Vec::new()).await? {
+        if let Some(missed) = deletes::missed(&store, &manifest, (&progress, ignored), Vec::new()).await? {
             eprintln!(
                 "warning: the restore did not apply these delete requests; repeat each here, unless you have:\n{missed}"
             );
@@ -195,10 +195,12 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         target.check_alone(&store, &progress, true).await?;
         progress = restore_records(&store, &target, &manifest, progress, deletions.into()).await?;
         let own = progress::history(&target.client).await?.unwrap_or_default().deletes;
-        if let Some(missed) = deletes::missed(&store, &manifest, (&progress, choice), own).await? {
+        if let Some(missed) = deletes::missed(&store, &manifest, (&progress, ignored), own).await? {
             bail!(
                 "the records are restored, but these delete requests were made after the restore began, so some of their records may be \
-                 among them. Repeat each in this cluster with `millpond delete`, then run this command again:\n{missed}"
+                 among them. Repeat each in this cluster with `millpond delete`, then run this command again with \
+                 `--backup {}`:\n{missed}",
+                manifest.id
             );
         }
     }
