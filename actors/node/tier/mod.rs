@@ -211,6 +211,11 @@ impl Tier {
         self.request("list", &shard_prefix(shard), |store, dir| store.list(dir)).await
     }
 
+    /// Returns true if a directory of a shard has any object.
+    pub async fn has_any(&self, shard: ShardId, dir: &str) -> Result<bool, StoreError> {
+        self.request("list", &format!("{}/{dir}", shard_prefix(shard)), |store, dir| store.has_any(dir)).await
+    }
+
     /// Deletes an object that [`Tier::list`] returned.
     pub async fn delete(&self, shard: ShardId, name: &str) -> Result<(), StoreError> {
         self.request("delete", &format!("{}/{name}", shard_prefix(shard)), |store, name| store.delete(name)).await

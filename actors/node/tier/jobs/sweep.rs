@@ -22,6 +22,9 @@ use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::stores::ownership::{Ownership, OwnershipError, TierUse, check_adopted};
 
+/// How many of each shard's bundles are looked for in a store without markers.
+const BUNDLES_EXPECTED: usize = 3;
+
 impl StorageHandle {
     /// Returns the cluster's directory in the tier, unless the settings alone forbid changing it.
     pub(crate) fn writable_directory(&self) -> Result<ClusterId, JobError> {
@@ -85,6 +88,29 @@ impl StorageHandle {
     }
 }
 
+impl Worker {
+    /// Like [`StorageHandle::own_tier`]. Before cluster version 11 there is no marker, so the store must have some of the oldest bundles.
+    pub(super) async fn own_tier(&self, usage: TierUse) -> Result<(), JobError> {
+        self.storage.own_tier(usage).await?;
+        if Ownership::of_tier(self.context()).is_supported() {
+            return Ok(());
+        }
+        let mut is_expected = false;
+        for shard in self.serving_shards() {
+            let Ok(view) = self.view(shard).await else { continue };
+            for entry in tier_of(&view).iter().take(BUNDLES_EXPECTED) {
+                if self.context().tier.has_any(shard, &entry.dir()).await? {
+                    return Ok(());
+                }
+                is_expected = true;
+            }
+        }
+        let why = "nothing is changed in the tier: it lacks what this cluster stored there, so it may be the wrong one. Mount the right \
+                   one. If this is the right one, run `millpond tier repair`";
+        if is_expected { Err(JobError::failed(why)) } else { Ok(()) }
+    }
+}
+
 /// The sweeps of one shard, since this node began to lead it.
 #[derive(Debug)]
 pub(super) struct Sweeper {
@@ -95,8 +121,6 @@ pub(super) struct Sweeper {
     listed: Vec<TierEntry>,
     /// When each orphan of unknown origin was first seen.
     unaccounted: BTreeMap<String, Instant>,
-    /// Whether the last sweep found none of the listed objects, as in an empty mount point.
-    pub(super) is_store_empty: bool,
     /// The bundles that were last published.
     described: Option<(Destination, Vec<TierEntry>)>,
 }
@@ -109,7 +133,7 @@ impl Sweeper {
     pub(crate) fn new() -> Self {
         let (due_at, unsettled_until) = (Instant::now(), Instant::now() + limits::TIER_REQUEST_DEADLINE);
         let (listed, unaccounted) = Default::default();
-        Self { due_at, unsettled_until, listed, unaccounted, is_store_empty: false, described: None }
+        Self { due_at, unsettled_until, listed, unaccounted, described: None }
     }
 
     pub(super) fn note_upload(&mut self, outcome: &Result<TierEntry, JobError>) {
@@ -183,9 +207,8 @@ impl Sweeper {
             Some(_) | None => barrier.term,
         };
         drop(permit);
-        let (is_empty, audit) = (objects.is_empty(), tier::audit(&tier, term, objects));
+        let audit = tier::audit(&tier, term, objects);
         let missing = report_missing(worker, shard, &audit.incomplete).await?;
-        self.is_store_empty = is_empty && missing > 0;
 
         let own: BTreeSet<String> = self.listed.iter().map(TierEntry::dir).chain(uploads.iter().cloned()).collect();
         let first_seen = |name: &String| self.unaccounted.get(name).copied().unwrap_or_else(Instant::now);
@@ -200,7 +223,7 @@ impl Sweeper {
         worker.storage.progress.lock().tiers.entry(shard).or_default().unaccounted_objects = kept.len() as u64;
 
         self.describe(worker, barrier, &view).await?;
-        worker.storage.own_tier(if due.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
+        worker.own_tier(if due.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
         for orphan in due.keys() {
             store.delete(shard, orphan).await?;
         }

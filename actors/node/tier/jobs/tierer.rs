@@ -95,7 +95,7 @@ impl Tierer {
         if worker.context().tier.recorded_url().is_none() {
             self.ownership = None;
         } else if self.ownership.as_ref().is_none_or(is_due) {
-            let error = JobError::failure_of(&worker.storage.own_tier(TierUse::Check).await);
+            let error = JobError::failure_of(&worker.own_tier(TierUse::Check).await);
             self.ownership = Some((Instant::now(), error));
         }
     }
@@ -223,14 +223,6 @@ impl LedShard {
         let Some(policy) = policy.filter(|policy| !next_entries(worker, view, policy).is_empty()) else {
             return Ok(false);
         };
-        if self.sweeper.is_store_empty
-            && !policy.is_disk_filling
-            && !Ownership::of_tier(worker.context()).is_supported()
-        {
-            return Err(JobError::failed(
-                "the store has none of the shard's objects, so it may be the wrong one; mount the right one, or run `millpond tier repair`",
-            ));
-        }
         let _permit = worker.permit().await;
         let (barrier, view) = worker.leader_view(shard).await?;
         let (entries, began) = (next_entries(worker, &view, &policy), Instant::now());

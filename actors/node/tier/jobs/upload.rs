@@ -140,7 +140,7 @@ impl<'w> Upload<'w> {
         segments: Vec<SegmentMeta>,
         needs_index: bool,
     ) -> Result<Self, JobError> {
-        worker.storage.own_tier(TierUse::Check).await?;
+        worker.own_tier(TierUse::Check).await?;
         let span = SegmentMeta::joined(&segments).expect("the segments of a bundle are adjacent");
         let (bundle, nonce) = (BundleMeta { span, segments: 0, file_bytes: 0 }, worker.context().env.random.next_u64());
         let target = TieredBundle { shard, entry: TierEntry { bundle, term, nonce } };
@@ -216,7 +216,7 @@ impl<'w> Upload<'w> {
             }
             _ => return Err(JobError::failed("another node has recorded another URL for the tier")),
         }
-        worker.storage.own_tier(TierUse::Change).await?;
+        worker.own_tier(TierUse::Change).await?;
         match propose_locally(context, shard, Command::encode_tier(&entry)).await {
             Some(outcome) if outcome.is_accepted => Ok(entry),
             Some(_) | None => Err(JobError::waiting("its leader or its segments changed during an upload")),
