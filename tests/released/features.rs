@@ -72,13 +72,61 @@ async fn everything_that_the_release_stored_is_served_before_and_after_the_upgra
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stricter_retention_waits_from_the_moment_that_the_upgrade_is_finished() {
-    let (world, _listener) = start().await;
-    let (file, node) = (world.dir.path().join("cluster.toml"), world.url(1));
-    world.run(&["upgrade", "finish", "--node", &node]).await;
-    fs::write(&file, format!("retention.age = '6M'\n{}", fs::read_to_string(&file).unwrap())).unwrap();
-    let reloaded = format!("{:?}", world.command(&["config", "reload", "--node", &node]).await);
-    assert!(reloaded.contains("undo the change before then"), "{reloaded}");
+async fn a_stricter_retention_waits_before_and_after_the_upgrade_is_finished() {
+    for is_finished in [false, true] {
+        let (mut world, _listener) = start().await;
+        let (file, node) = (world.dir.path().join("cluster.toml"), world.url(1));
+        let (settings, lines) = (fs::read_to_string(&file).unwrap(), world.sorted_lines(STREAM).await);
+        if is_finished {
+            world.run(&["upgrade", "finish", "--node", &node]).await;
+        } else {
+            wait_until("the limits are recorded", WAIT_TIMEOUT, async || {
+                let mut stored = files(&world.cluster.nodes[0].data, "").into_iter().flat_map(fs::read);
+                stored.any(|bytes| bytes.windows(8).any(|it| it == b"in_force")).then_some(()).ok_or_else(String::new)
+            })
+            .await;
+        }
+        fs::write(&file, format!("retention.age = '6M'\n{settings}")).unwrap();
+        let reloaded = format!("{:?}", world.command(&["config", "reload", "--node", &node]).await);
+        assert!(reloaded.contains("undo the change before then"), "{reloaded}");
+        world.cluster.node(1).kill().unwrap();
+        fs::write(&file, settings).unwrap();
+        world.start_node(1).await;
+        assert_eq!(world.sorted_lines(STREAM).await, lines);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_uploaded_to_a_tier_that_is_unmounted_before_the_upgrade_is_finished() {
+    let (mut world, _listener) = start().await;
+    let [tier, away] = ["tier", "away"].map(|name| world.dir.path().join(name));
+    world.cluster.node(1).kill().unwrap();
+    for (file, old, new) in
+        [("cluster.toml", "3650d", "1s"), ("node-1.toml", "[limits]", "[limits]\nhead_age_max = '1s'")]
+    {
+        let file = world.dir.path().join(file);
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace(old, new)).unwrap();
+    }
+    world.start_node(1).await;
+    wait_until("every segment is tiered", WAIT_TIMEOUT, async || {
+        let local = files(&world.cluster.nodes[0].data.join("shards"), ".blocks");
+        if local.is_empty() { Ok(()) } else { Err(format!("{local:?}")) }
+    })
+    .await;
+    fs::rename(&tier, &away).unwrap();
+    fs::create_dir(&tier).unwrap();
+    // With the key ring, only the missing bundles tell the mount point from the tier.
+    fs::rename(away.join("keyring"), tier.join("keyring")).unwrap();
+    world.store(1, STREAM, &["late".to_owned()]).await;
+    wait_until("the status names the cause", WAIT_TIMEOUT, async || {
+        let status = world.run(&["status", "--node", &world.url(1)]).await;
+        if status.contains("Mount the right one") { Ok(()) } else { Err(status) }
+    })
+    .await;
+    fs::rename(tier.join("keyring"), away.join("keyring")).unwrap();
+    fs::rename(&tier, world.dir.path().join("mount point")).unwrap();
+    fs::rename(&away, &tier).unwrap();
+    assert_eq!(world.sorted_lines(STREAM).await, ["late", "local [REDACTED]", "tiered kept", "unsealed kept"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -69,7 +69,7 @@ impl NodeContext {
         let keeps_no_record = || {
             let metadata = self.state.shards().status(ShardId::METADATA);
             metadata.is_some_and(|it| it.phase == ReplicaPhase::Serving && it.applied >= it.committed)
-                && self.state.cluster().version() < ClusterVersion::RECOVERY
+                && self.state.cluster().version() < ClusterVersion::TIERING
         };
         match self.state.time().accepted_retention() {
             Some(accepted) => accepted.in_force.loosest(wanted),

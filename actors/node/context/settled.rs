@@ -179,22 +179,25 @@ impl Settings<'_> {
 
     /// Returns the command, if any, that moves the cluster's limits towards this node's, and records the cluster's time.
     pub(crate) fn limits_change(&self, recorder: Recorder) -> Result<Option<ClusterCommand>, UndecodableObject> {
-        if self.cluster.version() < ClusterVersion::RECOVERY {
+        if self.cluster.version() < ClusterVersion::TIERING {
             return Ok(None);
         }
+        // An older build ignores the record. While it leads, nobody watches the clock, and any node may have to make the first record.
+        let is_upgraded = self.cluster.version() >= ClusterVersion::RECOVERY;
+        let watched = |next: AcceptedRetention| AcceptedRetention { clock: next.clock.filter(|_| is_upgraded), ..next };
         let (wanted, now, delay) = (self.config.cluster.retention.limits(), self.context.now(), self.delay);
         let Some(recorded) = self.cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME)? else {
             // The cluster is new, or these limits were in force before its upgrade.
-            let first = AcceptedRetention::at_once(wanted).advance(wanted, now, delay);
+            let first = watched(AcceptedRetention::at_once(wanted).advance(wanted, now, delay));
             let command = ClusterCommand::create_object(AcceptedRetention::NAME, &first);
-            return Ok((recorder != Recorder::Follower).then_some(command));
+            return Ok((recorder != Recorder::Follower || !is_upgraded).then_some(command));
         };
         let last = recorded.value;
-        let next = match recorder {
+        let next = watched(match recorder {
             Recorder::Leader => last.advance(wanted, now, delay),
             Recorder::Operator => last.advance(wanted, now, Duration::ZERO),
             Recorder::Follower => last.hold_back(wanted, self.restart_time()),
-        };
+        });
         if let Some(jump) = next.pending_jump().filter(|_| last.pending_jump().is_none()) {
             let (seconds, wait_seconds) = (jump.skipped / 1_000_000_000, delay.as_secs());
             tracing::warn!(name: "clock_jumped", seconds, wait_seconds, "the cluster was down, or its clocks jumped; retention waits");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use millpond_core::cluster::ClusterState;
 use millpond_core::config::{Config, RetentionSettings};
-use millpond_core::id::{Offset, RaftIndex};
+use millpond_core::id::{ClusterVersion, Offset, RaftIndex};
 use millpond_core::limits;
 use millpond_core::query::ShardView;
 use millpond_core::query::deletion::Deletion;
@@ -30,7 +30,8 @@ impl RuleInputs {
 impl StorageHandle {
     /// Returns the rules that are both wanted and recorded, and the age that is in force.
     pub(super) fn freeing_rules(&self) -> Vec<FreeingRule> {
-        let age = self.context.state.time().accepted_retention().and_then(|_| self.context.retention_in_force().age);
+        let is_upgraded = self.context.state.cluster().version() >= ClusterVersion::RECOVERY;
+        let age = self.context.retention_in_force().age.filter(|_| is_upgraded);
         let by_age = age.map(|age| (RetentionRule { tenant: None, matchers: Vec::new(), age }, None));
         let settings = self.context.settings();
         let rules = settings.freeing().map(|(rule, from)| (rule, Some(from))).chain(by_age);
