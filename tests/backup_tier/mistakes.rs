@@ -180,6 +180,15 @@ async fn after_a_rollback_a_delete_reaches_the_backups_of_the_lost_period() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_tier_names_a_backup_store_once_its_first_backup_has_ended() {
+    let mut source = Source::start(1, "1h").await;
+    source.wait_until_attachable("40 records").await;
+    source.back_up(1, "backups").await;
+    source.world.cluster.node(1).kill().unwrap();
+    source.wait_until_attachable(&format!("these backup stores: {}", url(&source.path("backups")))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_an_attached_cluster_cancels_no_longer_applies_to_the_old_backups() {
     let mut source = Source::start(1, "1h").await;
     let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);

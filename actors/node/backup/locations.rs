@@ -6,16 +6,18 @@ use std::sync::Arc;
 
 use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState, NotOwned, UndecodableObject, Versioned};
 use millpond_core::config::BackupStoreUrl;
-use millpond_core::id::NodeId;
-use millpond_core::limits::BACKUP_HOLDERS_DEADLINE;
+use millpond_core::id::{NodeId, ShardId};
+use millpond_core::limits::{ACCESS_APPLIED_WITHIN, BACKUP_HOLDERS_DEADLINE, MAINTENANCE_INTERVAL};
+use millpond_core::recovery::description::ClusterDescription;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::store::{BackupStore, BackupStoreError};
 use crate::context::NodeContext;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
 use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError};
+use crate::tier::descriptions::described;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BackupLocation {
@@ -184,6 +186,22 @@ pub(super) async fn mark(
     };
     let cluster = context.state.cluster().borrow().clone();
     Ok(update_catalogue(context, cluster, decide).await.map(drop)?)
+}
+
+/// Waits until the tier names a store, because a cluster that attaches the tier saves its delete requests only in those. A tier that
+/// cannot be changed must not stop backups, so the report of an attachment lists the stores.
+pub(super) async fn await_description(context: &NodeContext, url: &BackupStoreUrl) {
+    let is_described = context.tier.recorded_url().is_some() && Ownership::of_tier(context).is_supported();
+    let Some(directory) = context.tier.directory().filter(|it| is_described && !it.is_read_only) else { return };
+    let names_store = || async {
+        let store = context.tier.store().await.ok()?;
+        let description = described::<ClusterDescription>(&*store, directory.id, ShardId::METADATA).await.ok()??;
+        description.backup_stores.contains(&url.to_string()).then_some(())
+    };
+    let deadline = Instant::now() + ACCESS_APPLIED_WITHIN;
+    while timeout_at(deadline, names_store()).await == Ok(None) && Instant::now() < deadline {
+        sleep(MAINTENANCE_INTERVAL / 4).await;
+    }
 }
 
 /// Stops saving delete requests in a store, until the next backup to it. Returns false if it is not recorded.

@@ -183,7 +183,11 @@ pub(super) async fn run(
             // The announcement comes first, so that a mistyped URL is not recorded and cannot delay delete requests.
             store.announce(&manifest).await?;
             is_announced = true;
+            let is_new = !location.is_recorded(context);
             locations::mark(context, &job.url, context.env.node, store).await?;
+            if is_new {
+                locations::await_description(context, &job.url).await;
+            }
         }
         manifest.shards = back_up_shards(context, store, &manifest, job.is_full, progress).await?;
         manifest.ended = context.now();

@@ -113,5 +113,9 @@ fn show(plan: &AttachPlan) -> Result<()> {
         unread.map(|(shard, _)| format!("All records of shard {shard}: its description is missing or damaged.")),
     );
     let warning = "Deleted records return if the request was made while the tier could not be changed.";
-    sections([kept, missing, vec![warning.to_owned()]])
+    let stores = format!(
+        "Deletes will reach these backup stores: {}. Run `millpond store adopt` for any other.",
+        listed(&old.backup_stores)
+    );
+    sections([kept, missing, vec![warning.to_owned(), stores]])
 }
