@@ -81,12 +81,14 @@ impl NodeContext {
     /// Returns the limits by which a full disk may drop segments, and those in force. A restore stops instead, and can be resumed.
     pub fn retention_limits(&self) -> (RetentionLimits, RetentionLimits) {
         let (wanted, in_force) = (self.config().cluster.retention.limits(), self.retention_in_force());
-        let is_restoring = || {
-            let restores = self.state.cluster().borrow().catalogue().all::<RestoreProgress>().unwrap_or_default();
-            restores.iter().any(|restore| !restore.value.finished && restore.value.is_fresh(self.now()))
-        };
+        let is_restoring = || self.unfinished_restores().any(|restore| restore.is_fresh(self.now()));
         let bytes = if wanted.bytes != in_force.bytes && is_restoring() { in_force.bytes } else { wanted.bytes };
         (RetentionLimits { bytes, ..wanted }, in_force)
+    }
+
+    fn unfinished_restores(&self) -> impl Iterator<Item = RestoreProgress> + use<> {
+        let restores = self.state.cluster().borrow().catalogue().all::<RestoreProgress>().unwrap_or_default();
+        restores.into_iter().map(|restore| restore.value).filter(|restore| !restore.finished)
     }
 
     /// Returns this node's settings without the limits that are still waiting. A cluster that attaches the tier applies these at once.
@@ -112,6 +114,17 @@ impl NodeContext {
         [self.stricter_limits_warning().await, self.new_rules_warning().await, self.clock_jump_warning()]
             .into_iter()
             .flatten()
+    }
+
+    /// Describes the restores that can still be resumed. Until they end, the size limit waits and queries lack records.
+    pub fn restore_warnings(&self) -> impl Iterator<Item = ConfigProblem> {
+        self.unfinished_restores().filter(|restore| restore.is_fresh(self.now())).map(
+            |RestoreProgress { backup, .. }| {
+                let problem =
+                    format!("the restore of backup {backup} is unfinished, so some of its records are missing");
+                warning(problem, format!("Unless it is running, resume it with `millpond restore --backup {backup}`."))
+            },
+        )
     }
 
     /// Gives an upper bound, because the exact number would take a scan of the segments.

@@ -73,7 +73,10 @@ async fn a_cluster_restores_only_one_of_two_related_backups() {
     run_failing(&restore(0, &first), &[]).await;
     fs::rename(source.path("away"), backups.join("segments")).unwrap();
     assert!(run_failing(&restore(0, &second), &[]).await.contains(&format!("--backup {first}")));
+    let doctor = async || format!("{:?}", failed.command(&["doctor", "--node", &nodes[0]]).await);
+    assert!(doctor().await.contains(&format!("backup {first} is unfinished")));
     run_ok(&restore(0, &first), &[]).await;
+    assert!(!doctor().await.contains("is unfinished"));
 
     let (one, other) = (restore(1, &first), restore(1, &second));
     let (one, other) = tokio::join!(raced.command(&one), raced.command(&other));

@@ -108,7 +108,7 @@ impl ConfigReloader {
             reloader.read_and_check()
         });
         let mut problems = checked.await.map_err(|error| error.to_string())?;
-        problems.extend(self.context.pending_retention_warnings().await);
+        problems.extend(self.context.pending_retention_warnings().await.chain(self.context.restore_warnings()));
         Ok(problems)
     }
 

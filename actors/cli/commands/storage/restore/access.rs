@@ -9,6 +9,7 @@ use millpond_core::backup::{BackupAccess, BackupManifest, BackupToken, TenantLim
 use millpond_core::limits;
 
 use super::RestoreTarget;
+use crate::cluster::Refusal;
 use crate::commands::{NodesArgs, fetch_json, pluralize};
 
 const UNSUPPORTED_VERSION: &str =
@@ -47,7 +48,7 @@ pub(super) async fn plan(
 ) -> Result<TenantLimitsRestorePlan> {
     let present: BTreeMap<String, TenantLimits> = match fetch_json(nodes, "/api/v1/tenants").await {
         // The oldest clusters have no limits.
-        Err(_) if saved.tenants.is_empty() => BTreeMap::new(),
+        Err(error) if Refusal::of(&error).is_some_and(|it| it.response.status == 404) => BTreeMap::new(),
         present => present?,
     };
     for (tenant, _) in

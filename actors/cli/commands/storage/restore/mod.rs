@@ -1,10 +1,5 @@
 //! `millpond restore`: replays a backup into a cluster with any number of nodes and shards.
 //!
-//! A shard's segments are replayed in order, and each request is sent only after the previous one is committed, which preserves the order
-//! within a stream. The shards advance together in time, because retention drops records in the order in which they were stored.
-//! Requests that were sent but not recorded as done are resent with the same
-//! idempotency keys, so an interrupted restore is resumed by running the same command again.
-//!
 //! Tenant limits are restored before the first record, because a tenant's retention hides records. So are pipelines, for clients that already
 //! write to the cluster, and feeds, whose names must not be topics with records. Tokens are restored after the last record.
 
@@ -14,49 +9,36 @@ mod deletes;
 mod feeds;
 mod pipelines;
 mod progress;
+mod records;
+mod retention;
 mod rules;
 
-use std::collections::{BTreeMap, VecDeque};
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
-use futures_util::future::try_join_all;
 use hyper::{Method, StatusCode};
 use millpond_actors::backup::store::BackupStore;
 use millpond_actors::runtime::timestamp;
-use millpond_api::backup::{BackupReport, RetentionReport, RetentionRuleReport};
-use millpond_api::restore::{
-    RESTORE_PARTITION_HEADER, RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest,
-};
-use millpond_core::backup::replay::{RestoreRequest, RestoreRequestGenerator};
-use millpond_core::backup::{
-    BackupAccess, BackupManifest, BackupRetention, BackupRetentionRule, BackupSegmentEntry, BackupShardEntry,
-    DownloadedSegment, RestoreHistory, RestoreOrigin, RestoreProgress, SegmentPage, TenantLimitsRestorePlan,
-};
-use millpond_core::block::l0::BatchEncoder;
+use millpond_api::backup::BackupReport;
+use millpond_api::restore::{RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest};
+use millpond_core::backup::{BackupAccess, RestoreOrigin, RestoreProgress, TenantLimitsRestorePlan};
 use millpond_core::config::BackupStoreUrl;
-use millpond_core::id::{ClusterId, ShardId};
-use millpond_core::limits;
-use millpond_core::query::deletion::Deletion;
+use millpond_core::id::ClusterId;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use tokio::time::sleep;
 
 pub(crate) use self::deletes::LaterDeletes;
-use super::backup::{KeyFileArgs, ProgressReporter, select_manifest, store_argument};
+use self::deletes::Requests;
+pub(super) use self::retention::check_same_retention;
+use super::backup::{KeyFileArgs, select_manifest, store_argument};
 use crate::cluster::{ClusterClient, Request};
-use crate::commands::{CredentialsArgs, NodesArgs, fetch_json, human_bytes, node_argument, now, pluralize};
+use crate::commands::{CredentialsArgs, NodesArgs, fetch_json, node_argument, now};
 use crate::output::escape::escaped;
 
 /// Timeout for one HTTP request. Longer than a node's own timeout, so that the node's 504 arrives first.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the cluster's retention limits may lag behind a reload.
-const RETENTION_SETTLES_WITHIN: Duration = Duration::from_secs(3);
-/// The number of restore requests to encode from a segment while the previous request is in flight.
-const REQUESTS_AHEAD_MAX: usize = 2;
 
 /// Restore a backup into a new cluster
 #[derive(ClapArgs, Debug)]
@@ -136,35 +118,41 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let manifest = select_manifest(&store, &args.from, args.backup.clone()).await?;
     let nodes = NodesArgs::new(args.nodes.nodes, args.nodes.credentials);
     let client = nodes.connect(ATTEMPT_TIMEOUT)?.with_patience(args.timeout);
-    let (cluster, retention) = describe_target(&nodes).await?;
+    let report: BackupReport = fetch_json(&nodes, "/api/v1/backup").await?;
+    let cluster = report.cluster.context("the cluster has not formed yet")?;
+    let cluster = ClusterId(u128::from_str_radix(&cluster, 16).context("unexpected response")?);
     let manifest =
         if args.backup.is_some() { manifest } else { choice::unambiguous(&store, manifest, cluster).await? };
     let saved = store.access(&manifest.id).await?;
     if !args.other_retention {
-        await_same_retention(&nodes, &manifest).await?;
+        retention::await_same(&nodes, &manifest).await?;
     }
-    let target = RestoreTarget { history: progress::history(&client).await?, client, backup: manifest.id.clone() };
-    let own = target.history.as_ref().map_or(&[][..], |history| &history.deletes);
-    let relatives = deletes::of_relatives(&store, &manifest, cluster).await?;
-    let (ids, deletions) = deletes::load(&store, &manifest, (args.later_deletes, &relatives), (cluster, own)).await?;
-    let mut progress = match target.saved_progress(&store, cluster).await? {
+    let target = RestoreTarget { client, cluster, backup: manifest.id.clone() };
+    let mut requests = Requests::read(&store, &manifest, &target).await?;
+    let (ids, deletions) = requests.compile(args.later_deletes)?;
+    let mut progress = match target.saved_progress(&store).await? {
         Some(saved) => resume(saved, cluster)?,
         None => {
-            let drops_by_size = !args.other_retention && retention.is_some_and(|it| it.bytes.is_some());
             let shards = target.client.json::<Vec<IgnoredAny>>(&Request::get("/api/v1/shards")).await?.len();
-            let origin = target.history.as_ref().map(|_| RestoreOrigin::new(&manifest, args.from.to_string()));
+            let origin = target.history().await?.map(|_| RestoreOrigin::new(&manifest, args.from.to_string()));
             let keeps_partitions = origin.is_some() && shards == manifest.shards.len();
             let new = RestoreProgress::new(&manifest.id, cluster, now());
             let new = RestoreProgress { origin, keeps_partitions, deletes: ids.clone(), ..new };
             target.check_alone(&store, &new, args.merge).await?;
             if target.has_records(u32::try_from(shards)?).await? {
-                check_merge(args.merge, drops_by_size)?;
-                target.check_unrelated(&store, &manifest, cluster).await?;
+                check_merge(
+                    args.merge,
+                    !args.other_retention && report.retention.is_some_and(|it| it.bytes.is_some()),
+                )?;
+                target.check_unrelated(&store, &new).await?;
             }
             new
         }
     };
-    deletes::warn_of_cancelled(&mut progress, &ids);
+    if !progress.finished {
+        deletes::warn_of_cancelled(&progress, &ids);
+    }
+    progress.deletes.retain(|id| ids.contains(id));
     if saved.is_none() {
         say!("{}", access::not_saved_warning(&manifest))?;
     }
@@ -181,11 +169,12 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         restore_ingest_settings(&target, saved, &mut progress).await?;
     }
     target.save_progress(&store, &progress).await?;
-    let ignored = if args.later_deletes == Some(LaterDeletes::Ignore) { &relatives[..] } else { &[] };
     if progress.finished {
         let rest = describe_rest(&progress, saved.as_ref());
         say!("backup {} was already restored into this cluster; {rest}", manifest.id)?;
-        if let Some(missed) = deletes::missed(&store, &manifest, (&progress, ignored), Vec::new()).await? {
+        // The target's later requests have found the restored records.
+        requests.target.clear();
+        if let Some(missed) = requests.missed(&progress, &requests, args.later_deletes) {
             eprintln!(
                 "warning: the restore did not apply these delete requests; repeat each here, unless you have:\n{missed}"
             );
@@ -193,9 +182,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     } else {
         // Of two that begin at once, at least one sees the other's progress now.
         target.check_alone(&store, &progress, true).await?;
-        progress = restore_records(&store, &target, &manifest, progress, deletions.into()).await?;
-        let own = progress::history(&target.client).await?.unwrap_or_default().deletes;
-        if let Some(missed) = deletes::missed(&store, &manifest, (&progress, ignored), own).await? {
+        progress = records::restore(&store, &target, &manifest, progress, deletions.into()).await?;
+        let at_end = Requests::read(&store, &manifest, &target).await?;
+        deletes::warn_of_cancelled(&progress, &at_end.ids());
+        if let Some(missed) = at_end.missed(&progress, &requests, args.later_deletes) {
             bail!(
                 "the records are restored, but these delete requests were made after the restore began, so some of their records may be \
                  among them. Repeat each in this cluster with `millpond delete`, then run this command again with \
@@ -204,7 +194,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             );
         }
     }
-    finish(&store, &target, saved, progress, (args.no_rules, args.tokens)).await?;
+    finish(&store, &target, saved, progress, args.no_rules, args.tokens).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -214,7 +204,8 @@ async fn finish(
     target: &RestoreTarget,
     saved: Option<BackupAccess>,
     mut progress: RestoreProgress,
-    (no_rules, with_tokens): (bool, bool),
+    no_rules: bool,
+    with_tokens: bool,
 ) -> Result<()> {
     // Rules come after the records, or they would alert on an empty cluster and on every restored record.
     if let Some(saved) = saved.as_ref().filter(|saved| !saved.rules.is_empty() && !progress.rules) {
@@ -231,25 +222,6 @@ async fn finish(
         say!("{}", access::skipped_tokens_notice(&saved.tokens))?;
     }
     Ok(())
-}
-
-/// Returns the target cluster's id and its retention settings.
-async fn describe_target(nodes: &NodesArgs) -> Result<(ClusterId, Option<BackupRetention>)> {
-    let report: BackupReport = fetch_json(nodes, "/api/v1/backup").await?;
-    let cluster = report.cluster.context("the cluster has not formed yet")?;
-    let cluster = ClusterId(u128::from_str_radix(&cluster, 16).context("unexpected response")?);
-    Ok((cluster, report.retention.map(retention_entry)))
-}
-
-/// Fails unless the target has the backup's retention. After a reload, the metadata leader takes a moment to loosen the cluster's limits.
-async fn await_same_retention(nodes: &NodesArgs, manifest: &BackupManifest) -> Result<()> {
-    let deadline = Instant::now() + RETENTION_SETTLES_WITHIN;
-    loop {
-        match check_same_retention("backup", manifest.retention.as_ref(), describe_target(nodes).await?.1.as_ref()) {
-            Err(_) if Instant::now() < deadline => sleep(RETENTION_SETTLES_WITHIN / 10).await,
-            outcome => return outcome,
-        }
-    }
 }
 
 async fn restore_ingest_settings(
@@ -310,84 +282,11 @@ fn describe_rest(progress: &RestoreProgress, saved: Option<&BackupAccess>) -> &'
     }
 }
 
-/// Sends the records that `progress` does not list as stored. Returns the progress, marked as finished.
-async fn restore_records(
-    store: &BackupStore,
-    target: &RestoreTarget,
-    manifest: &BackupManifest,
-    progress: RestoreProgress,
-    deletions: Arc<[Arc<Deletion>]>,
-) -> Result<RestoreProgress> {
-    // A cluster that knows its origin records it in each store that it uses.
-    if progress.origin.is_none() {
-        store.record_restore(manifest.cluster(), ClusterId(progress.cluster)).await?;
-    }
-    let (all, began) = (manifest.bytes(), Instant::now());
-    let bar = ProgressReporter::new(&format!("restore {}", manifest.id));
-    let state = Mutex::new(RestoreJobState { progress, last_saved: began, bar, bytes: 0, records: 0 });
-    let restore = RestoreJob { store, target, deletions, state, all };
-    let outcome = restore.restore_all_shards(manifest).await;
-    let state = restore.state.into_inner().unwrap_or_else(PoisonError::into_inner);
-    state.bar.end();
-    outcome?;
-    let (records, took) = (pluralize(state.records, "records"), began.elapsed().as_secs_f64());
-    say!("restored backup {}: {records} ({}) sent in {took:.1} s", manifest.id, human_bytes(all))?;
-    if state.progress.left_out > 0 {
-        say!("left out {} that were deleted", pluralize(state.progress.left_out, "records"))?;
-    }
-    Ok(state.progress)
-}
-
-fn retention_entry(RetentionReport { age, bytes, rules }: RetentionReport) -> BackupRetention {
-    let rule = |RetentionRuleReport { selector, age, tenant }| BackupRetentionRule { selector, age, tenant };
-    BackupRetention { age, bytes, rules: rules.into_iter().map(rule).collect() }
-}
-
-/// Fails if both clusters report their retention settings and they differ. `source` says where the first were saved.
-pub(super) fn check_same_retention(
-    source: &str,
-    in_backup: Option<&BackupRetention>,
-    in_cluster: Option<&BackupRetention>,
-) -> Result<()> {
-    let (Some(in_backup), Some(in_cluster)) = (in_backup, in_cluster) else { return Ok(()) };
-    if in_backup == in_cluster {
-        return Ok(());
-    }
-    bail!(
-        "the retention settings of this cluster differ from those in the {source}, which could expose hidden records, or hide \
-         or delete visible ones:\n  {:<8} {}\n  cluster: {}\nSet the following in the cluster file of every node and run \
-         `millpond config reload --all`, or continue with --other-retention:\n\n{}",
-        format!("{source}:"),
-        describe_retention(in_backup),
-        describe_retention(in_cluster),
-        table(in_backup)?
-    )
-}
-
-/// Describes retention settings in one line.
-fn describe_retention(BackupRetention { age, bytes, rules }: &BackupRetention) -> String {
-    let rule = |BackupRetentionRule { selector, age, tenant }: &BackupRetentionRule| {
-        let tenant = tenant.as_ref().map_or_else(String::new, |tenant| format!(" of {tenant}"));
-        format!("{selector}{tenant} shown for {age}")
-    };
-    let age = age.iter().map(|age| format!("kept for {age}"));
-    let bytes = bytes.iter().map(|bytes| format!("at most {bytes}"));
-    let words: Vec<String> = age.chain(bytes).chain(rules.iter().map(rule)).collect();
-    if words.is_empty() { "kept forever".to_owned() } else { words.join(", ") }
-}
-
-/// Formats retention settings as a cluster file's TOML table.
-fn table(retention: &BackupRetention) -> Result<String> {
-    let table = toml::to_string(&BTreeMap::from([("retention", retention)]))?;
-    Ok(if retention == &BackupRetention::default() { "# without [retention]".to_owned() } else { table })
-}
-
 /// The cluster that a backup is restored into.
 struct RestoreTarget {
     client: ClusterClient,
+    cluster: ClusterId,
     backup: String,
-    /// `None` below cluster version 11.
-    history: Option<RestoreHistory>,
 }
 
 impl RestoreTarget {
@@ -405,15 +304,6 @@ impl RestoreTarget {
         serde_json::from_slice(&response.body).context("unexpected response")
     }
 
-    /// Stores a request's records on a majority of replicas.
-    async fn store(&self, request: RestoreRequest, partition: Option<&str>) -> Result<()> {
-        let (key, path) = (request.key.to_string(), "/api/v1/restore");
-        let mut headers = vec![("content-type", "application/octet-stream"), ("idempotency-key", key.as_str())];
-        headers.extend(partition.map(|shard| (RESTORE_PARTITION_HEADER, shard)));
-        let answer = self.client.request(Method::POST, path, &headers, request.body).await?;
-        if answer.status.is_success() { Ok(()) } else { Err(refusal(path, answer.status, &answer.text())) }
-    }
-
     /// Sends a restore step, such as restoring tokens, to the cluster. Returns `None` if the cluster is too old to support this endpoint.
     async fn step(&self, step: RestoreStep) -> Result<Option<RestoreStepReport>> {
         let body = serde_json::to_vec(&RestoreStepRequest { backup: self.backup.clone(), step })?;
@@ -429,176 +319,6 @@ impl RestoreTarget {
     }
 }
 
-struct RestoreJob<'a> {
-    store: &'a BackupStore,
-    target: &'a RestoreTarget,
-    deletions: Arc<[Arc<Deletion>]>,
-    state: Mutex<RestoreJobState>,
-    /// The total size of the backup's segments.
-    all: u64,
-}
-
-struct RestoreJobState {
-    progress: RestoreProgress,
-    last_saved: Instant,
-    bar: ProgressReporter,
-    bytes: u64,
-    records: u64,
-}
-
-/// The segments of one shard that remain, of which one page is loaded.
-struct ShardCursor<'a> {
-    shard: u32,
-    passed: usize,
-    segments: VecDeque<BackupSegmentEntry>,
-    pages: std::vec::IntoIter<SegmentPage<'a>>,
-}
-
-impl<'a> ShardCursor<'a> {
-    fn new(shard: &'a BackupShardEntry) -> Self {
-        Self { shard: shard.shard, passed: 0, segments: VecDeque::new(), pages: shard.pages().into_iter() }
-    }
-
-    async fn refill(&mut self, store: &BackupStore) -> Result<()> {
-        while self.segments.is_empty()
-            && let Some(page) = self.pages.next()
-        {
-            self.segments = store.page(page).await.with_context(|| format!("shard {}", self.shard))?.into();
-        }
-        Ok(())
-    }
-}
-
-impl RestoreJob<'_> {
-    async fn restore_all_shards(&self, manifest: &BackupManifest) -> Result<()> {
-        let mut cursors: Vec<ShardCursor<'_>> = manifest.shards.iter().map(ShardCursor::new).collect();
-        loop {
-            for cursor in &mut cursors {
-                cursor.refill(self.store).await?;
-            }
-            cursors.retain(|cursor| !cursor.segments.is_empty());
-            cursors.sort_by_key(|cursor| cursor.segments[0].earliest);
-            let Some(until) = cursors.first().map(|oldest| oldest.segments[0].latest.max(oldest.segments[0].earliest))
-            else {
-                break;
-            };
-            let overlapping = cursors.iter_mut().take_while(|cursor| cursor.segments[0].earliest <= until);
-            try_join_all(overlapping.take(limits::RESTORE_SHARDS_AT_ONCE).map(|cursor| self.advance(cursor))).await?;
-        }
-        let records = manifest.records().saturating_sub(self.change(|state| state.progress.left_out));
-        for warning in self.target.step(RestoreStep::End { records }).await?.unwrap_or_default().warnings {
-            self.change(|state| state.bar.end());
-            eprintln!("warning: {warning}");
-        }
-        let progress = self.change(|state| {
-            (state.progress.finished, state.progress.updated) = (true, now());
-            state.progress.clone()
-        });
-        self.target.save_progress(self.store, &progress).await
-    }
-
-    fn change<T>(&self, change: impl FnOnce(&mut RestoreJobState) -> T) -> T {
-        change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// Restores the next segment of a shard, unless an earlier attempt has.
-    async fn advance(&self, cursor: &mut ShardCursor<'_>) -> Result<()> {
-        let Some(entry) = cursor.segments.pop_front() else { return Ok(()) };
-        let (shard, number) = (cursor.shard, cursor.passed);
-        cursor.passed += 1;
-        let done = self.change(|state| state.progress.done.get(&shard).copied().unwrap_or(0));
-        let mut left_out = 0;
-        if number >= done {
-            let location = || format!("shard {}, offsets {} to {}", shard, entry.from, entry.to);
-            let sent = self.segment(ShardId(shard), entry).await.with_context(location)?;
-            left_out = entry.records().saturating_sub(sent);
-        }
-        let note = self.change(|state| {
-            state.bytes += entry.bytes;
-            state.progress.left_out += left_out;
-            let held = state.progress.done.entry(shard).or_default();
-            *held = (*held).max(number + 1);
-            state.bar.show(state.bytes, self.all, &format!("{} records", state.records));
-            let due = state.last_saved.elapsed() >= limits::RESTORE_PROGRESS_INTERVAL;
-            due.then(|| {
-                (state.last_saved, state.progress.updated) = (Instant::now(), now());
-                state.progress.clone()
-            })
-        });
-        if let Some(progress) = note {
-            self.target.save_progress(self.store, &progress).await?;
-        }
-        Ok(())
-    }
-
-    /// Restores a segment, and returns the number of records that it sent.
-    async fn segment(&self, shard: ShardId, entry: BackupSegmentEntry) -> Result<u64> {
-        let bytes = self.store.segment(&entry).await?;
-        let (sender, mut requests) = tokio::sync::mpsc::channel(REQUESTS_AHEAD_MAX);
-        let (backup, deletions) = (self.target.backup.clone(), Arc::clone(&self.deletions));
-        let encoding = tokio::task::spawn_blocking(move || {
-            let segment = DownloadedSegment::open(shard, &entry, bytes)?;
-            let (rows, deleted) = (segment.rows()?, segment.deleted_offsets(shard, &deletions)?);
-            drop(segment);
-            let mut replay = RestoreRequestGenerator::new(&backup, shard, &entry, rows).without(deleted);
-            let mut encoder = BatchEncoder::new();
-            while let Some(request) = replay.next(&mut encoder) {
-                if sender.blocking_send(request).is_err() {
-                    break;
-                }
-            }
-            Ok::<_, millpond_core::backup::BackupError>(())
-        });
-        let (mut sent, partition) =
-            (0, self.change(|state| state.progress.keeps_partitions).then(|| shard.0.to_string()));
-        while let Some(request) = requests.recv().await {
-            let records = request.records as u64;
-            self.target.store(request, partition.as_deref()).await?;
-            self.change(|state| state.records += records);
-            sent += records;
-        }
-        encoding.await??;
-        Ok(sent)
-    }
-}
-
 fn refusal(url: &str, status: StatusCode, text: &str) -> anyhow::Error {
     anyhow!("{url}: {status}: {text}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_retention_mismatch_shows_both_settings_and_what_to_configure() {
-        let rule = |tenant: Option<&str>| BackupRetentionRule {
-            selector: r#"{app="debug"}"#.to_owned(),
-            age: "1d".to_owned(),
-            tenant: tenant.map(str::to_owned),
-        };
-        let in_backup = BackupRetention {
-            age: Some("30d".to_owned()),
-            bytes: Some("500 GiB".to_owned()),
-            rules: vec![rule(None), rule(Some("acme"))],
-        };
-        assert!(check_same_retention("backup", Some(&in_backup), Some(&in_backup.clone())).is_ok());
-        assert!(
-            check_same_retention("backup", Some(&in_backup), None).is_ok()
-                && check_same_retention("backup", None, Some(&in_backup)).is_ok()
-        );
-        let message = check_same_retention("backup", Some(&in_backup), Some(&BackupRetention::default()))
-            .unwrap_err()
-            .to_string();
-        assert!(message.contains("  cluster: kept forever\n"), "{message}");
-        let shown = "kept for 30d, at most 500 GiB, {app=\"debug\"} shown for 1d, {app=\"debug\"} of acme shown for 1d";
-        assert!(message.contains(shown), "{message}");
-        let (_, table) = message.split_once("\n\n").unwrap();
-        let read: toml::Table = table.parse().unwrap();
-        assert_eq!(read["retention"]["rules"].as_array().unwrap().len(), 2, "{table}");
-        let message = check_same_retention("backup", Some(&BackupRetention::default()), Some(&in_backup))
-            .unwrap_err()
-            .to_string();
-        assert!(message.ends_with("# without [retention]"), "{message}");
-    }
 }

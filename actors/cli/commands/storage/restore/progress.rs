@@ -8,36 +8,42 @@ use hyper::{Method, StatusCode};
 use millpond_actors::backup::store::BackupStore;
 use millpond_api::restore::RESTORE_PROGRESS_PATH;
 use millpond_core::access::AUDIT_TENANT;
-use millpond_core::backup::{BackupManifest, RestoreHistory, RestoreProgress};
+use millpond_core::backup::{Lineage, RestoreHistory, RestoreProgress};
 use millpond_core::id::ClusterId;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::{RestoreTarget, refusal};
-use crate::cluster::ClusterClient;
 
 /// Page size for checking that the cluster is empty. Small, because records can be large.
 const PAGE_RECORDS: usize = 100;
 
-/// Returns the restores that a cluster has recorded, or `None` if it is older than cluster version 11.
-pub(super) async fn history(client: &ClusterClient) -> Result<Option<RestoreHistory>> {
-    let response = client.request(Method::GET, RESTORE_PROGRESS_PATH, &[], Bytes::new()).await?;
-    match response.status {
-        StatusCode::OK => Ok(Some(serde_json::from_slice(&response.body).context("unexpected response")?)),
-        StatusCode::NOT_FOUND | StatusCode::CONFLICT => Ok(None),
-        status => Err(refusal(RESTORE_PROGRESS_PATH, status, &response.text())),
-    }
+/// Returns the ids of the clusters whose records a restore brings.
+fn sources(restore: &RestoreProgress, lineage: &Lineage) -> BTreeSet<String> {
+    let Some(origin) = &restore.origin else { return BTreeSet::new() };
+    let earlier = origin.history.iter().flat_map(|history| history.ancestors.clone());
+    with_ancestors(ClusterId(origin.cluster), lineage).chain(earlier).collect()
+}
+
+fn with_ancestors(cluster: ClusterId, lineage: &Lineage) -> impl Iterator<Item = String> {
+    lineage.ancestors(cluster).into_iter().chain([cluster]).map(|id| id.to_string())
 }
 
 impl RestoreTarget {
-    pub(super) async fn saved_progress(
-        &self,
-        store: &BackupStore,
-        cluster: ClusterId,
-    ) -> Result<Option<RestoreProgress>> {
-        match self.history.iter().flat_map(|history| &history.restores).find(|known| known.backup == self.backup) {
-            Some(progress) => Ok(Some(progress.clone())),
-            None => Ok(store.progress(&self.backup, cluster).await?),
+    /// Returns the restores that the cluster has recorded, or `None` if it is older than cluster version 11.
+    pub(super) async fn history(&self) -> Result<Option<RestoreHistory>> {
+        let response = self.client.request(Method::GET, RESTORE_PROGRESS_PATH, &[], Bytes::new()).await?;
+        match response.status {
+            StatusCode::OK => Ok(Some(serde_json::from_slice(&response.body).context("unexpected response")?)),
+            StatusCode::NOT_FOUND | StatusCode::CONFLICT => Ok(None),
+            status => Err(refusal(RESTORE_PROGRESS_PATH, status, &response.text())),
+        }
+    }
+
+    pub(super) async fn saved_progress(&self, store: &BackupStore) -> Result<Option<RestoreProgress>> {
+        match self.history().await?.unwrap_or_default().restores.into_iter().find(|known| known.backup == self.backup) {
+            Some(progress) => Ok(Some(progress)),
+            None => Ok(store.progress(&self.backup, self.cluster).await?),
         }
     }
 
@@ -56,16 +62,8 @@ impl RestoreTarget {
     /// restore of an unrelated one has left its limits and pipelines, and is accepted only in a `merge`.
     pub(super) async fn check_alone(&self, store: &BackupStore, own: &RestoreProgress, merge: bool) -> Result<()> {
         let lineage = store.lineage().await?;
-        let sources = |restore: &RestoreProgress| -> BTreeSet<String> {
-            let Some(origin) = &restore.origin else { return BTreeSet::new() };
-            let cluster = ClusterId(origin.cluster);
-            let known = lineage.ancestors(cluster).into_iter().chain([cluster]).map(|id| id.to_string());
-            known.chain(origin.history.iter().flat_map(|history| history.ancestors.clone())).collect()
-        };
-        for other in
-            history(&self.client).await?.unwrap_or_default().restores.iter().filter(|it| it.backup != own.backup)
-        {
-            let (backup, is_related) = (&other.backup, !sources(other).is_disjoint(&sources(own)));
+        for other in self.history().await?.unwrap_or_default().restores.iter().filter(|it| it.backup != own.backup) {
+            let (backup, is_related) = (&other.backup, !sources(other, &lineage).is_disjoint(&sources(own, &lineage)));
             let advice = format!("resume it with `--backup {backup}`, or restore into a new cluster");
             match (is_related, other.finished) {
                 (true, true) => bail!(
@@ -118,20 +116,13 @@ impl RestoreTarget {
         Ok(false)
     }
 
-    /// Fails unless the backup can be added to the records of `cluster` without repeating any.
-    pub(super) async fn check_unrelated(
-        &self,
-        store: &BackupStore,
-        manifest: &BackupManifest,
-        cluster: ClusterId,
-    ) -> Result<()> {
-        let Some(history) = &self.history else { bail!("--merge needs a cluster after `millpond upgrade finish`") };
+    /// Fails unless the backup can be added to the cluster's records without repeating any.
+    pub(super) async fn check_unrelated(&self, store: &BackupStore, new: &RestoreProgress) -> Result<()> {
+        let history = self.history().await?.context("--merge needs a cluster after `millpond upgrade finish`")?;
         let lineage = store.lineage().await?;
-        let with_ancestors = |id| lineage.ancestors(id).into_iter().chain([id]).map(|id| id.to_string());
-        let own: Vec<String> = with_ancestors(cluster).chain(history.ancestors.iter().cloned()).collect();
-        let earlier = manifest.history.iter().flat_map(|history| history.ancestors.clone());
         ensure!(
-            !with_ancestors(manifest.cluster()).chain(earlier).any(|source| own.contains(&source)),
+            sources(new, &lineage)
+                .is_disjoint(&with_ancestors(self.cluster, &lineage).chain(history.ancestors).collect()),
             "the cluster already has records of the backup's cluster, which would be stored twice: restore into a new cluster"
         );
         Ok(())

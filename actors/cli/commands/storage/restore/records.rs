@@ -1,0 +1,202 @@
+//! Sends a backup's records to the target.
+//!
+//! A shard's segments are replayed in order, and each request is sent only after the previous one is committed, which preserves the order
+//! within a stream. The shards advance together in time, because retention drops records in the order in which they were stored.
+//! Requests that were sent but not recorded as done are resent with the same idempotency keys, so an interrupted restore can be resumed.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use anyhow::{Context as _, Result};
+use futures_util::future::try_join_all;
+use hyper::Method;
+use millpond_actors::backup::store::BackupStore;
+use millpond_api::restore::{RESTORE_PARTITION_HEADER, RestoreStep};
+use millpond_core::backup::replay::{RestoreRequest, RestoreRequestGenerator};
+use millpond_core::backup::{
+    BackupManifest, BackupSegmentEntry, BackupShardEntry, DownloadedSegment, RestoreProgress, SegmentPage,
+};
+use millpond_core::block::l0::BatchEncoder;
+use millpond_core::id::ShardId;
+use millpond_core::limits;
+use millpond_core::query::deletion::Deletion;
+
+use super::{RestoreTarget, refusal};
+use crate::commands::storage::backup::ProgressReporter;
+use crate::commands::{human_bytes, now, pluralize};
+
+/// The number of restore requests to encode from a segment while the previous request is in flight.
+const REQUESTS_AHEAD_MAX: usize = 2;
+
+/// Sends the records that `progress` does not list as stored. Returns the progress, marked as finished.
+pub(super) async fn restore(
+    store: &BackupStore,
+    target: &RestoreTarget,
+    manifest: &BackupManifest,
+    progress: RestoreProgress,
+    deletions: Arc<[Arc<Deletion>]>,
+) -> Result<RestoreProgress> {
+    // A cluster that knows its origin records it in each store that it uses.
+    if progress.origin.is_none() {
+        store.record_restore(manifest.cluster(), target.cluster).await?;
+    }
+    let (all, began) = (manifest.bytes(), Instant::now());
+    let bar = ProgressReporter::new(&format!("restore {}", manifest.id));
+    let state = Mutex::new(RestoreJobState { progress, last_saved: began, bar, bytes: 0, records: 0 });
+    let restore = RestoreJob { store, target, deletions, state, all };
+    let outcome = restore.restore_all_shards(manifest).await;
+    let state = restore.state.into_inner().unwrap_or_else(PoisonError::into_inner);
+    state.bar.end();
+    outcome?;
+    let (records, took) = (pluralize(state.records, "records"), began.elapsed().as_secs_f64());
+    say!("restored backup {}: {records} ({}) sent in {took:.1} s", manifest.id, human_bytes(all))?;
+    if state.progress.left_out > 0 {
+        say!("left out {} that were deleted", pluralize(state.progress.left_out, "records"))?;
+    }
+    Ok(state.progress)
+}
+
+impl RestoreTarget {
+    /// Stores a request's records on a majority of replicas.
+    async fn store(&self, request: RestoreRequest, partition: Option<&str>) -> Result<()> {
+        let (key, path) = (request.key.to_string(), "/api/v1/restore");
+        let mut headers = vec![("content-type", "application/octet-stream"), ("idempotency-key", key.as_str())];
+        headers.extend(partition.map(|shard| (RESTORE_PARTITION_HEADER, shard)));
+        let answer = self.client.request(Method::POST, path, &headers, request.body).await?;
+        if answer.status.is_success() { Ok(()) } else { Err(refusal(path, answer.status, &answer.text())) }
+    }
+}
+
+struct RestoreJob<'a> {
+    store: &'a BackupStore,
+    target: &'a RestoreTarget,
+    deletions: Arc<[Arc<Deletion>]>,
+    state: Mutex<RestoreJobState>,
+    /// The total size of the backup's segments.
+    all: u64,
+}
+
+struct RestoreJobState {
+    progress: RestoreProgress,
+    last_saved: Instant,
+    bar: ProgressReporter,
+    bytes: u64,
+    records: u64,
+}
+
+/// The segments of one shard that remain, of which one page is loaded.
+struct ShardCursor<'a> {
+    shard: u32,
+    passed: usize,
+    segments: VecDeque<BackupSegmentEntry>,
+    pages: std::vec::IntoIter<SegmentPage<'a>>,
+}
+
+impl<'a> ShardCursor<'a> {
+    fn new(shard: &'a BackupShardEntry) -> Self {
+        Self { shard: shard.shard, passed: 0, segments: VecDeque::new(), pages: shard.pages().into_iter() }
+    }
+
+    async fn refill(&mut self, store: &BackupStore) -> Result<()> {
+        while self.segments.is_empty()
+            && let Some(page) = self.pages.next()
+        {
+            self.segments = store.page(page).await.with_context(|| format!("shard {}", self.shard))?.into();
+        }
+        Ok(())
+    }
+}
+
+impl RestoreJob<'_> {
+    async fn restore_all_shards(&self, manifest: &BackupManifest) -> Result<()> {
+        let mut cursors: Vec<ShardCursor<'_>> = manifest.shards.iter().map(ShardCursor::new).collect();
+        loop {
+            for cursor in &mut cursors {
+                cursor.refill(self.store).await?;
+            }
+            cursors.retain(|cursor| !cursor.segments.is_empty());
+            cursors.sort_by_key(|cursor| cursor.segments[0].earliest);
+            let Some(until) = cursors.first().map(|oldest| oldest.segments[0].latest.max(oldest.segments[0].earliest))
+            else {
+                break;
+            };
+            let overlapping = cursors.iter_mut().take_while(|cursor| cursor.segments[0].earliest <= until);
+            try_join_all(overlapping.take(limits::RESTORE_SHARDS_AT_ONCE).map(|cursor| self.advance(cursor))).await?;
+        }
+        let records = manifest.records().saturating_sub(self.change(|state| state.progress.left_out));
+        for warning in self.target.step(RestoreStep::End { records }).await?.unwrap_or_default().warnings {
+            self.change(|state| state.bar.end());
+            eprintln!("warning: {warning}");
+        }
+        let progress = self.change(|state| {
+            (state.progress.finished, state.progress.updated) = (true, now());
+            state.progress.clone()
+        });
+        self.target.save_progress(self.store, &progress).await
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut RestoreJobState) -> T) -> T {
+        change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Restores the next segment of a shard, unless an earlier attempt has.
+    async fn advance(&self, cursor: &mut ShardCursor<'_>) -> Result<()> {
+        let Some(entry) = cursor.segments.pop_front() else { return Ok(()) };
+        let (shard, number) = (cursor.shard, cursor.passed);
+        cursor.passed += 1;
+        let done = self.change(|state| state.progress.done.get(&shard).copied().unwrap_or(0));
+        let mut left_out = 0;
+        if number >= done {
+            let location = || format!("shard {}, offsets {} to {}", shard, entry.from, entry.to);
+            let sent = self.segment(ShardId(shard), entry).await.with_context(location)?;
+            left_out = entry.records().saturating_sub(sent);
+        }
+        let note = self.change(|state| {
+            state.bytes += entry.bytes;
+            state.progress.left_out += left_out;
+            let held = state.progress.done.entry(shard).or_default();
+            *held = (*held).max(number + 1);
+            state.bar.show(state.bytes, self.all, &format!("{} records", state.records));
+            let due = state.last_saved.elapsed() >= limits::RESTORE_PROGRESS_INTERVAL;
+            due.then(|| {
+                (state.last_saved, state.progress.updated) = (Instant::now(), now());
+                state.progress.clone()
+            })
+        });
+        if let Some(progress) = note {
+            self.target.save_progress(self.store, &progress).await?;
+        }
+        Ok(())
+    }
+
+    /// Restores a segment, and returns the number of records that it sent.
+    async fn segment(&self, shard: ShardId, entry: BackupSegmentEntry) -> Result<u64> {
+        let bytes = self.store.segment(&entry).await?;
+        let (sender, mut requests) = tokio::sync::mpsc::channel(REQUESTS_AHEAD_MAX);
+        let (backup, deletions) = (self.target.backup.clone(), Arc::clone(&self.deletions));
+        let encoding = tokio::task::spawn_blocking(move || {
+            let segment = DownloadedSegment::open(shard, &entry, bytes)?;
+            let (rows, deleted) = (segment.rows()?, segment.deleted_offsets(shard, &deletions)?);
+            drop(segment);
+            let mut replay = RestoreRequestGenerator::new(&backup, shard, &entry, rows).without(deleted);
+            let mut encoder = BatchEncoder::new();
+            while let Some(request) = replay.next(&mut encoder) {
+                if sender.blocking_send(request).is_err() {
+                    break;
+                }
+            }
+            Ok::<_, millpond_core::backup::BackupError>(())
+        });
+        let (mut sent, partition) =
+            (0, self.change(|state| state.progress.keeps_partitions).then(|| shard.0.to_string()));
+        while let Some(request) = requests.recv().await {
+            let records = request.records as u64;
+            self.target.store(request, partition.as_deref()).await?;
+            self.change(|state| state.records += records);
+            sent += records;
+        }
+        encoding.await??;
+        Ok(sent)
+    }
+}
