@@ -1,4 +1,4 @@
-//! The CLI commands. Each has a module with its `Args` and a `run` function. Shared helpers are defined here.
+//! The CLI commands. Each has a module with its `Args` or its subcommands, and a `run` function. Shared helpers are defined here.
 //!
 //! Commands talk to nodes only through the public HTTP API. Only `serve` runs a node.
 

@@ -15,7 +15,7 @@ use crate::output::escape::{escaped, print_json};
 use crate::output::table::Table;
 
 /// Manage feeds: read-only Kafka topics with the records that match a log query
-#[derive(ClapArgs, Debug)]
+#[derive(Subcommand, Debug)]
 #[command(after_help = r#"Examples:
   millpond feed create errors '{env="prod"} |= "error"'
   kcat -b 127.0.0.1:9092 -C -t errors
@@ -26,13 +26,7 @@ A feed stores nothing. It has the matching records of every protocol, including 
 `list` needs the role `read`. `create` and `delete` need the role `admin` for the tenant, without a selector.
 
 Exit codes: 0 success, 1 failure, 2 usage error."#)]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand, Debug)]
-enum Command {
+pub(crate) enum Command {
     Create(CreateArgs),
     #[command(visible_alias = "ls")]
     List(ListArgs),
@@ -51,7 +45,7 @@ The command waits until every node has confirmed the change. If one has not, the
 node and fails. It is safe to run again. Start consumers only after it has succeeded.
 
 Exit codes: 0 every node serves the feed, 1 an invalid query, a name in use, a failure or a node that has not confirmed, 2 usage error."#)]
-struct CreateArgs {
+pub(crate) struct CreateArgs {
     /// The topic that consumers subscribe to: letters, digits, `.`, `_` and `-`
     #[arg(value_parser = name_argument)]
     name: String,
@@ -70,7 +64,7 @@ struct CreateArgs {
   millpond feed list --tenant acme
 
 Exit codes: 0 success, 1 failure, 2 usage error."#)]
-struct ListArgs {
+pub(crate) struct ListArgs {
     #[command(flatten)]
     common: catalogue::ObjectArgs,
 }
@@ -83,7 +77,7 @@ struct ListArgs {
 Stop its consumers first. The name becomes an empty topic, so those that keep running move past all records.
 
 Exit codes: 0 no node has the feed, 1 a failure or a node that has not confirmed, 2 usage error."#)]
-struct DeleteArgs {
+pub(crate) struct DeleteArgs {
     /// The feed's name
     #[arg(value_parser = name_argument)]
     name: String,
@@ -96,8 +90,8 @@ fn name_argument(text: &str) -> Result<String, String> {
     check_name(text).map(|()| text.to_owned()).map_err(|refusal| refusal.message)
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    match args.command {
+pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+    match command {
         Command::Create(CreateArgs { name, query, replace, common }) => {
             let body = serde_json::to_value(FeedRequest { query, replace })?;
             let change =

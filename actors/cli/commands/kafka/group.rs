@@ -17,7 +17,7 @@ use crate::output::table::ColumnAlignment::{Left, Right};
 use crate::output::table::{Table, or_dash};
 
 /// Show Kafka's consumer groups and their lag
-#[derive(ClapArgs, Debug)]
+#[derive(Subcommand, Debug)]
 #[command(after_help = r#"Examples:
   millpond group list
   millpond group show billing
@@ -29,13 +29,7 @@ share the offsets.
 `list` and `show` need the role `read`. `delete` needs the role `admin` for the tenant, without a selector.
 
 Exit codes: 0 success, 1 failure, 2 usage error."#)]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand, Debug)]
-enum Command {
+pub(crate) enum Command {
     #[command(visible_alias = "ls")]
     List(ListArgs),
     Show(ShowArgs),
@@ -51,7 +45,7 @@ enum Command {
 A lag that cannot be counted within five seconds is shown as unknown. `millpond group show` counts one group for longer.
 
 Exit codes: 0 success, even if a lag is unknown, 1 failure, 2 usage error."#)]
-struct ListArgs {
+pub(crate) struct ListArgs {
     #[command(flatten)]
     common: catalogue::ObjectArgs,
 }
@@ -64,7 +58,7 @@ struct ListArgs {
 Groups of the same name that differ in tenant or selector are all shown.
 
 Exit codes: 0 success, even if a lag is unknown, 1 no such group or a failure, 2 usage error."#)]
-struct ShowArgs {
+pub(crate) struct ShowArgs {
     /// The consumers' `group.id`
     name: String,
     #[command(flatten)]
@@ -80,7 +74,7 @@ struct ShowArgs {
 Its next consumers start where their `auto.offset.reset` says.
 
 Exit codes: 0 success, 1 the group has members, no such group or a failure, 2 usage error."#)]
-struct DeleteArgs {
+pub(crate) struct DeleteArgs {
     /// The consumers' `group.id`
     name: String,
     /// The selector of the consumers' tokens, if they have one, exactly as `group list` prints it
@@ -90,8 +84,8 @@ struct DeleteArgs {
     common: catalogue::ObjectArgs,
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    match args.command {
+pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+    match command {
         Command::List(ListArgs { common }) => report(&common, GROUPS_PATH, print_list).await?,
         Command::Show(ShowArgs { name, common }) => {
             let path = format!("{GROUP_PATH}{}", url_query(&[("name", &name)]));

@@ -14,14 +14,8 @@ use crate::cluster::admin::{formed_cluster, post};
 use crate::commands::{NodeFileArgs, NodesArgs, format_error_chain, now};
 
 /// Check configuration files, or reload them on running nodes
-#[derive(ClapArgs, Debug)]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(Subcommand, Debug)]
-enum Command {
+pub(crate) enum Command {
     Check(CheckArgs),
     Reload(ReloadArgs),
 }
@@ -40,7 +34,7 @@ The command also reads the files that the settings name, and checks the usage, n
 Without --strict, their problems are warnings, so that you can check the settings on a host that lacks the keys.
 
 Exit codes: 0 valid, 1 invalid. The error names the file, line and column."#)]
-struct CheckArgs {
+pub(crate) struct CheckArgs {
     /// Node file to check; defaults to MILLPOND_CONFIG
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
@@ -68,7 +62,7 @@ Each node reads its own files, as it does on SIGHUP. It applies most limits, ret
 permissions, and allowed hosts and origins. If a file is invalid, the node changes nothing.
 
 Exit codes: 0 every node reloaded, 1 a node did not, 3 every node reloaded but some settings need a restart."#)]
-struct ReloadArgs {
+pub(crate) struct ReloadArgs {
     #[command(flatten)]
     nodes: NodesArgs,
     /// Reload every member of the cluster, at the URL that it advertises
@@ -81,8 +75,8 @@ struct ReloadArgs {
 
 const NEEDS_RESTART: u8 = 3;
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    match args.command {
+pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+    match command {
         Command::Check(args) => check(args),
         Command::Reload(args) => reload(&args).await,
     }

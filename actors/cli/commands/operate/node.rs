@@ -23,7 +23,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 const OPTIONAL_COLUMNS: [&str; 6] = ["ADDRESS", "METADATA", "ZONE", "NAME", "HTTP", "LEADS"];
 
 /// List, add, drain and remove the nodes of a cluster
-#[derive(ClapArgs, Debug)]
+#[derive(Subcommand, Debug)]
 #[command(after_help = r#"Examples:
   millpond node list
   millpond node add http://10.0.0.4:3100 --node http://10.0.0.1:3100
@@ -33,13 +33,7 @@ A new node needs an empty data directory and a cluster.toml with the same name, 
 That file must list the new node itself and existing members that it can contact.
 
 Exit codes: 0 success, 1 failure."#)]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand, Debug)]
-enum Command {
+pub(crate) enum Command {
     List(NodeListArgs),
     /// Add a running node that is not yet a member of any cluster
     Add(JoinArgs),
@@ -68,7 +62,7 @@ The ID of a removed node can never be reused."#)]
 
 A narrow terminal omits the less important columns. Piped output and --json include all of them."#
 )]
-struct NodeListArgs {
+pub(crate) struct NodeListArgs {
     #[command(flatten)]
     nodes: NodesArgs,
     /// Print the node's JSON response
@@ -86,7 +80,7 @@ used. Use `replace` for a member that has restarted with an empty data directory
 With a replication factor of 1 they cannot be rebuilt, so `replace` refuses a node that has any.
 
 In a secured cluster, a token or a certificate with the `operate` role is sufficient."#)]
-struct JoinArgs {
+pub(crate) struct JoinArgs {
     /// URL of the new node
     #[arg(value_name = "URL", value_parser = node_argument)]
     node: String,
@@ -105,7 +99,7 @@ struct JoinArgs {
 }
 
 #[derive(ClapArgs, Debug)]
-struct ReplaceArgs {
+pub(crate) struct ReplaceArgs {
     #[command(flatten)]
     join: JoinArgs,
     /// Proceed even if the old data directory has the only copy of some shards, which then stay unavailable for good
@@ -119,7 +113,7 @@ struct ReplaceArgs {
   millpond node drain 2
 
 Waits until the node is empty. The drain continues if you interrupt the command; cancel it with `millpond node undrain 2`."#)]
-struct DrainArgs {
+pub(crate) struct DrainArgs {
     #[command(flatten)]
     one: NodeIdArgs,
     /// Do not wait until the node is empty
@@ -128,7 +122,7 @@ struct DrainArgs {
 }
 
 #[derive(ClapArgs, Debug)]
-struct NodeIdArgs {
+pub(crate) struct NodeIdArgs {
     /// Node ID
     #[arg(value_name = "ID")]
     id: u64,
@@ -139,8 +133,8 @@ struct NodeIdArgs {
     json: bool,
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    match args.command {
+pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+    match command {
         Command::List(args) => list(&args).await?,
         Command::Add(args) => add(&args).await?,
         Command::Replace(args) => replace(&args).await?,

@@ -28,7 +28,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// List and add shards, move replicas and transfer leadership
-#[derive(ClapArgs, Debug)]
+#[derive(Subcommand, Debug)]
 #[command(after_help = r#"Examples:
   millpond shard list
   millpond shard add --total 32
@@ -39,13 +39,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 Refer to a shard by its number. `metadata` is the Raft group that stores the cluster membership.
 
 Exit codes: 0 success, 1 failure."#)]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand, Debug)]
-enum Command {
+pub(crate) enum Command {
     /// List each shard's leader, replicas and moves in progress
     #[command(
         visible_alias = "ls",
@@ -65,7 +59,7 @@ respond."#)]
 }
 
 #[derive(ClapArgs, Debug)]
-struct ShardListArgs {
+pub(crate) struct ShardListArgs {
     #[command(flatten)]
     nodes: NodesArgs,
     /// Print the result as JSON
@@ -86,7 +80,7 @@ confirmation. It needs the admin role, and every node must be connected. It wait
 safe to repeat.
 
 Exit codes: 0 the shards take records, 1 they do not."#)]
-struct AddArgs {
+pub(crate) struct AddArgs {
     /// Number of shards that the cluster has afterwards
     #[arg(long, value_name = "SHARDS", value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::SHARDS_MAX)))]
     total: u32,
@@ -106,7 +100,7 @@ struct AddArgs {
   millpond shard move 3 --from 1 --to 4
 
 Waits until the new replica is a voter and the old one is removed. The move continues if you interrupt the command."#)]
-struct MoveArgs {
+pub(crate) struct MoveArgs {
     /// Shard number, or `metadata`
     #[arg(value_name = "SHARD", value_parser = shard_argument)]
     shard: ShardId,
@@ -132,7 +126,7 @@ struct MoveArgs {
   millpond shard transfer-leader 3 --to 2
 
 The cluster rebalances leadership later. To keep a node from leading any shard, drain it."#)]
-struct TransferLeaderArgs {
+pub(crate) struct TransferLeaderArgs {
     /// Shard number, or `metadata`
     #[arg(value_name = "SHARD", value_parser = shard_argument)]
     shard: ShardId,
@@ -160,8 +154,8 @@ fn path(shard: ShardId) -> String {
     if shard == ShardId::METADATA { shard.to_string() } else { shard.0.to_string() }
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    match args.command {
+pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+    match command {
         Command::List(args) => list(&args).await?,
         Command::Add(args) => add(&args).await?,
         Command::Move(args) => begin_move(&args).await?,

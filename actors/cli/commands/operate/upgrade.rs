@@ -10,7 +10,7 @@ use crate::cluster::admin::{cluster, post, print_result};
 use crate::commands::NodesArgs;
 
 /// Finish a rolling upgrade once every node runs the new version
-#[derive(ClapArgs, Debug)]
+#[derive(Subcommand, Debug)]
 #[command(
     after_help = r#"Upgrade one node at a time: stop it, start it with the new binary, and wait until `millpond status` reports that it is ready.
 Until you finish the upgrade, the cluster writes only formats that the previous version can read, so any node can be downgraded.
@@ -21,13 +21,7 @@ Examples:
 
 Exit codes: 0 the upgrade is finished, 1 it is not."#
 )]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand, Debug)]
-enum Command {
+pub(crate) enum Command {
     Finish(FinishUpgradeArgs),
 }
 
@@ -37,7 +31,7 @@ enum Command {
   millpond upgrade finish
 
 Every node must be connected and run the new version."#)]
-struct FinishUpgradeArgs {
+pub(crate) struct FinishUpgradeArgs {
     #[command(flatten)]
     nodes: NodesArgs,
     /// Print the result as JSON
@@ -45,8 +39,8 @@ struct FinishUpgradeArgs {
     json: bool,
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    let Command::Finish(args) = args.command;
+pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+    let Command::Finish(args) = command;
     post(&args.nodes, "/api/v1/upgrade/finish", &json!({})).await?;
     let cluster_version = cluster(&args.nodes).await?.upgrade.newest;
     print_result(

@@ -11,7 +11,7 @@ use crate::commands::{NodesArgs, REQUEST_TIMEOUT, TenantScopedNodesArgs, TextSty
 use crate::output::table::{Table, or_dash};
 
 /// List the running queries of all nodes, or cancel one
-#[derive(ClapArgs, Debug)]
+#[derive(Subcommand, Debug)]
 #[command(after_help = r#"Examples:
   millpond queries list
   millpond queries list --tenant acme --json
@@ -21,13 +21,7 @@ Both need the role `operate`. A credential that is restricted to tenants or by a
 queries within that restriction. Without the role `read`, the values in a query are shown as `?`.
 
 Exit codes: 0 success, 1 failure or an incomplete list, 2 usage error."#)]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand, Debug)]
-enum Command {
+pub(crate) enum Command {
     #[command(visible_alias = "ls")]
     List(ListArgs),
     Cancel(CancelArgs),
@@ -40,7 +34,7 @@ enum Command {
   millpond queries list --json | jq '.queries[] | select(.seconds > 10)'
 
 Exit codes: 0 success, 1 failure, or the queries of some node are missing from the list."#)]
-struct ListArgs {
+pub(crate) struct ListArgs {
     #[command(flatten)]
     nodes: TenantScopedNodesArgs,
     /// Print the node's JSON response, which also has each query's time range
@@ -54,7 +48,7 @@ struct ListArgs {
   millpond queries cancel 2-5f3a09c1-418
 
 Exit codes: 0 cancelled, 1 no such query is running, or its node did not respond."#)]
-struct CancelArgs {
+pub(crate) struct CancelArgs {
     /// The query's ID, from `millpond queries list`
     id: String,
     #[command(flatten)]
@@ -64,8 +58,8 @@ struct CancelArgs {
     json: bool,
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    match args.command {
+pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+    match command {
         Command::List(args) => list(&args).await,
         Command::Cancel(args) => cancel(&args).await.map(|()| ExitCode::SUCCESS),
     }

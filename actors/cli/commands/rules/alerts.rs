@@ -19,7 +19,7 @@ use crate::commands::{TenantScopedNodesArgs, now, pluralize, url_query};
 A match rule's alert is listed for its group's interval after a notification, and for at least six minutes.
 
 Exit codes: 0 success, even if alerts are firing, 1 failure, 2 usage error."#)]
-pub(super) struct AlertsArgs {
+pub(crate) struct AlertsArgs {
     /// Print the alerts with their annotations as JSON
     #[arg(long)]
     json: bool,
@@ -36,7 +36,7 @@ pub(super) struct AlertsArgs {
 A pending alert that ends without firing is `cancelled`.
 
 Exit codes: 0 success, 1 failure, 2 usage error."#)]
-pub(super) struct HistoryArgs {
+pub(crate) struct HistoryArgs {
     /// How far to look back, such as 15m or 7d, or a time to start at, such as yesterday or 2026-11-21
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = Since::from_argument)]
     since: Since,

@@ -26,7 +26,7 @@ command stops and lists what it has not applied. It is safe to run again.
 A group that is created or updated reads only the records that your credential may read. An unchanged group keeps its author.
 
 Exit codes: 0 success, 1 an invalid file or a failure, 2 usage error."#)]
-pub(super) struct ApplyArgs {
+pub(crate) struct ApplyArgs {
     #[command(flatten)]
     files: RuleFilesArgs,
     /// Also delete the other groups of these files' namespaces
@@ -48,7 +48,7 @@ pub(super) struct ApplyArgs {
 To keep a copy, first run `millpond rules list --yaml`.
 
 Exit codes: 0 deleted, 1 it does not exist or a failure, 2 usage error."#)]
-pub(super) struct DeleteArgs {
+pub(crate) struct DeleteArgs {
     /// The namespace, from `millpond rules list`
     #[arg(value_parser = name_argument)]
     namespace: String,

@@ -32,7 +32,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 A backtest sees late records that the rule would have missed. It counts the records of a match rule per interval, by their timestamps.
 
 Exit codes: 0 success, whether or not anything would have fired, 1 an invalid file, or some rule's backtest failed, 2 usage error."#)]
-pub(super) struct TestArgs {
+pub(crate) struct TestArgs {
     #[command(flatten)]
     files: RuleFilesArgs,
     #[command(flatten)]

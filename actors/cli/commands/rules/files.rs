@@ -39,7 +39,7 @@ The first error of each file is printed as FILE:LINE: reason. A file without gro
 define in the same namespace. Only `apply` can check the names of receivers.
 
 Exit codes: 0 all files are valid, 1 some file is not, 2 usage error."#)]
-pub(super) struct CheckArgs {
+pub(crate) struct CheckArgs {
     #[command(flatten)]
     files: RuleFilesArgs,
 }

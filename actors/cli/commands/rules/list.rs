@@ -24,7 +24,7 @@ tenants that you may read. The YAML always has one tenant's rules.
 
 Exit codes: 0 success, even if a rule fails, 1 failure, 2 usage error."#
 )]
-pub(super) struct ListArgs {
+pub(crate) struct ListArgs {
     /// List only this namespace
     #[arg(long, value_name = "NAME", value_parser = name_argument)]
     namespace: Option<String>,

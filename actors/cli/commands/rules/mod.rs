@@ -11,10 +11,10 @@ mod text;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::{Args as ClapArgs, Subcommand};
+use clap::Subcommand;
 
 /// Manage alerting and recording rules, and show their alerts
-#[derive(ClapArgs, Debug)]
+#[derive(Subcommand, Debug)]
 #[command(after_help = r#"Examples:
   millpond rules check api.yml            find mistakes, without a node
   millpond rules test api.yml --since 7d  show what would have fired
@@ -37,13 +37,7 @@ A rule with a log query or a `search` is a match rule, which alerts on every mat
 `apply` and `delete` need the role `rules`. The other commands need `read`.
 
 Exit codes: 0 success, 1 failure, 2 usage error."#)]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand, Debug)]
-enum Command {
+pub(crate) enum Command {
     Check(files::CheckArgs),
     Test(backtest::TestArgs),
     Apply(apply::ApplyArgs),
@@ -53,8 +47,8 @@ enum Command {
     Delete(apply::DeleteArgs),
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    match args.command {
+pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+    match command {
         Command::Check(args) => files::check(&args)?,
         Command::Test(args) => backtest::run(&args).await?,
         Command::Apply(args) => apply::apply(&args).await?,

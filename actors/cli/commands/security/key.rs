@@ -12,7 +12,7 @@ use crate::commands::pluralize;
 use crate::commands::storage::backup::store_argument;
 
 /// Manage the keys that encrypt backups and tiered data
-#[derive(ClapArgs, Debug)]
+#[derive(Subcommand, Debug)]
 #[command(after_help = r#"Examples:
   millpond key generate master.key          create a key file
   millpond key add master.key               add a new master key; then copy the file to every node
@@ -27,13 +27,7 @@ To encrypt, give every node the same key file, and add this to its node file:
 Keep a copy of the key file outside the cluster. Without it, nothing in an encrypted store can be read.
 
 Exit codes: 0 success, 1 failure or a master key that the key file lacks, 2 usage error."#)]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand, Debug)]
-enum Command {
+pub(crate) enum Command {
     /// Create a key file with one master key, readable only by its owner
     Generate {
         /// File to create; it must not exist
@@ -65,14 +59,14 @@ enum Command {
 }
 
 #[derive(ClapArgs, Debug)]
-struct StoresArgs {
+pub(crate) struct StoresArgs {
     /// Path or URL of a backup store or of the tier; repeat it for several stores
     #[arg(long = "store", value_name = "URL", required = true, value_parser = store_argument)]
     urls: Vec<BackupStoreUrl>,
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    match args.command {
+pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+    match command {
         Command::Generate { file } => {
             let key = KeyFile::generate(&file)?;
             say!("wrote master key {key} to {}; keep a copy outside the cluster", file.display())?;

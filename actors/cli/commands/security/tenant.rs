@@ -19,7 +19,7 @@ use crate::output::table::{Table, or_dash};
 const PATH: &str = "/api/v1/tenants";
 
 /// Manage per-tenant limits on ingest, queries and retention
-#[derive(ClapArgs, Debug)]
+#[derive(Subcommand, Debug)]
 #[command(
     after_help = r#"A request's tenant comes from its X-Scope-OrgID header or its token. Without a limit, a tenant is bounded only by the capacity
 of the nodes. A request that exceeds a limit gets a 429 response with the time to wait. Changes reach every node within about a second.
@@ -28,13 +28,7 @@ An admin that is restricted to certain tenants can see only their limits, and ca
 
 Exit codes: 0 success, 1 failure."#
 )]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand, Debug)]
-enum Command {
+pub(crate) enum Command {
     Set(SetLimitsArgs),
     Clear(ClearLimitsArgs),
     List(TenantListArgs),
@@ -45,7 +39,7 @@ enum Command {
 #[command(after_help = r#"Examples:
   millpond tenant set acme --rate 2MB --retention 30d
   millpond tenant set ci --rate 500kB --burst 50MB --queries 2 --tails 1"#)]
-struct SetLimitsArgs {
+pub(crate) struct SetLimitsArgs {
     /// Tenant name
     tenant: String,
     /// Ingest limit in bytes of lines and metadata per second, across the cluster; 0 counts as 1
@@ -76,7 +70,7 @@ struct SetLimitsArgs {
 /// Remove all of a tenant's limits
 #[derive(ClapArgs, Debug)]
 #[command(after_help = "Example:\n  millpond tenant clear acme")]
-struct ClearLimitsArgs {
+pub(crate) struct ClearLimitsArgs {
     /// Tenant name
     tenant: String,
     #[command(flatten)]
@@ -89,7 +83,7 @@ struct ClearLimitsArgs {
 /// List the tenants that have limits
 #[derive(ClapArgs, Debug)]
 #[command(visible_alias = "ls", after_help = "Example:\n  millpond tenant list")]
-struct TenantListArgs {
+pub(crate) struct TenantListArgs {
     #[command(flatten)]
     nodes: NodesArgs,
     /// Print the node's JSON response
@@ -110,8 +104,8 @@ fn retention_argument(text: &str) -> Result<Duration, String> {
     Ok(retention)
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    match args.command {
+pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+    match command {
         Command::Set(args) => set(args).await?,
         Command::Clear(ClearLimitsArgs { tenant, nodes, json }) => change(&nodes, tenant, None, json).await?,
         Command::List(args) => list(&args).await?,

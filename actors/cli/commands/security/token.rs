@@ -22,7 +22,7 @@ use crate::files::{OWNER_ONLY, PendingFile};
 use crate::output::table::Table;
 
 /// Create, list and revoke access tokens
-#[derive(ClapArgs, Debug)]
+#[derive(Subcommand, Debug)]
 #[command(after_help = r#"Roles:
   write     send records
   read      query records
@@ -40,13 +40,7 @@ Create the first token on a node's host, using that node's admin key:
 Clients send a token as `Authorization: Bearer TOKEN`, or as the Basic authentication password with any user name.
 
 Exit codes: 0 success, 1 failure."#)]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand, Debug)]
-enum Command {
+pub(crate) enum Command {
     Create(CreateTokenArgs),
     List(TokenListArgs),
     Revoke(RevokeTokenArgs),
@@ -63,7 +57,7 @@ enum Command {
 
 With --out, the command can be repeated. If the file holds this token with these permissions, nothing changes, not even its
 expiry. If the file holds a token that the cluster rejects, such as a revoked one, a new token replaces it."#)]
-struct CreateTokenArgs {
+pub(crate) struct CreateTokenArgs {
     /// Token name, used to revoke the token and in the audit log
     name: String,
     /// Roles to grant: write, read, operate, delete, rules, admin
@@ -91,7 +85,7 @@ struct CreateTokenArgs {
 /// List the tokens, without their secrets
 #[derive(ClapArgs, Debug)]
 #[command(visible_alias = "ls", after_help = "Example:\n  millpond token list --json | jq -r '.[].name'")]
-struct TokenListArgs {
+pub(crate) struct TokenListArgs {
     #[command(flatten)]
     nodes: NodesArgs,
     /// Print the node's JSON response
@@ -102,7 +96,7 @@ struct TokenListArgs {
 /// Revoke a token and close its open requests within a second. A partitioned node stops accepting it within ten seconds
 #[derive(ClapArgs, Debug)]
 #[command(after_help = "Example:\n  millpond token revoke shipper")]
-struct RevokeTokenArgs {
+pub(crate) struct RevokeTokenArgs {
     /// Token name
     name: String,
     #[command(flatten)]
@@ -112,8 +106,8 @@ struct RevokeTokenArgs {
     json: bool,
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    match args.command {
+pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+    match command {
         Command::Create(args) => create(args).await?,
         Command::List(args) => list(&args).await?,
         Command::Revoke(args) => revoke(&args).await?,

@@ -18,7 +18,7 @@ use crate::output::escape::escaped;
   millpond pipeline check shop.toml
 
 Exit codes: 0 the file is valid, 1 it is not, 2 usage error."#)]
-pub(super) struct CheckArgs {
+pub(crate) struct CheckArgs {
     /// The pipeline, or `-` for standard input
     file: PathBuf,
 }

@@ -9,10 +9,10 @@ mod test;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::{Args as ClapArgs, Subcommand};
+use clap::Subcommand;
 
 /// Manage the pipelines that parse, relabel, redact, drop and sample records before they are stored
-#[derive(ClapArgs, Debug)]
+#[derive(Subcommand, Debug)]
 #[command(after_help = r#"Examples:
   millpond pipeline check shop.toml         find mistakes, without a node
   millpond pipeline test shop.toml app.log  show each record before and after
@@ -33,13 +33,7 @@ The kinds are logql, labels, time, redact, drop and sample. A stage with `match`
 `apply`, `delete`, `show` and `list` need the role `admin` for the tenant.
 
 Exit codes: 0 success, 1 failure, 2 usage error."#)]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand, Debug)]
-enum Command {
+pub(crate) enum Command {
     Check(file::CheckArgs),
     Test(Box<test::TestArgs>),
     Apply(stored::ApplyArgs),
@@ -49,8 +43,8 @@ enum Command {
     Delete(stored::DeleteArgs),
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    match args.command {
+pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+    match command {
         Command::Check(args) => file::check(&args)?,
         Command::Test(args) => return test::run(&args).await,
         Command::Apply(args) => stored::apply(&args).await?,

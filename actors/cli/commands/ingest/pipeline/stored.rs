@@ -28,7 +28,7 @@ The command waits until every node has confirmed the change. If one has not, the
 the node and fails. It is safe to run again.
 
 Exit codes: 0 every node uses the pipeline, 1 an invalid file, a failure or a node that has not confirmed, 2 usage error."#)]
-pub(super) struct ApplyArgs {
+pub(crate) struct ApplyArgs {
     /// The pipeline, or `-` for standard input
     file: PathBuf,
     #[command(flatten)]
@@ -43,7 +43,7 @@ pub(super) struct ApplyArgs {
 To keep a copy, first run `millpond pipeline show`.
 
 Exit codes: 0 no node uses a pipeline for the tenant, 1 a failure or a node that has not confirmed, 2 usage error."#)]
-pub(super) struct DeleteArgs {
+pub(crate) struct DeleteArgs {
     #[command(flatten)]
     common: catalogue::ObjectArgs,
 }
@@ -54,7 +54,7 @@ pub(super) struct DeleteArgs {
   millpond pipeline show --tenant acme > shop.toml
 
 Exit codes: 0 success, 1 the tenant has no pipeline or a failure, 2 usage error."#)]
-pub(super) struct ShowArgs {
+pub(crate) struct ShowArgs {
     /// Print JSON, which also has the author and the time of the change
     #[arg(long)]
     json: bool,
@@ -68,7 +68,7 @@ pub(super) struct ShowArgs {
   millpond pipeline list
 
 Exit codes: 0 success, 1 failure, 2 usage error."#)]
-pub(super) struct ListArgs {
+pub(crate) struct ListArgs {
     /// Print JSON, which also has each pipeline's text
     #[arg(long)]
     json: bool,

@@ -35,7 +35,7 @@ Stored records have already passed the pipeline that was in force when they arri
 The output contains the secrets that the pipeline removes.
 
 Exit codes: 0 success, 1 an invalid pipeline, a record that could not be tested or a failure, 2 usage error."#)]
-pub(super) struct TestArgs {
+pub(crate) struct TestArgs {
     /// The pipeline, or `-` for standard input
     file: PathBuf,
     /// The log file; if omitted or `-`, reads standard input

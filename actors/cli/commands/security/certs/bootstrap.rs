@@ -29,7 +29,7 @@ The command can be repeated. It never replaces the CA. It replaces a certificate
 a third of --days left.
 
 Exit codes: 0 the certificates are up to date, 1 failure, or the CA is about to expire."#)]
-pub(super) struct Args {
+pub(crate) struct Args {
     /// Prefix of the Secrets' names
     #[arg(long, value_name = "PREFIX", value_parser = config_name)]
     secrets: ConfigName,

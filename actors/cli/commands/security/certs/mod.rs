@@ -24,7 +24,7 @@ use issue::CertSubject;
 const CLUSTER_FILE: &str = "cluster.toml";
 
 /// Create, renew and revoke the cluster's CA, node and client certificates
-#[derive(ClapArgs, Debug)]
+#[derive(Subcommand, Debug)]
 #[command(after_help = r#"To start three nodes with TLS from an empty directory:
   millpond certs create
   millpond serve --config node-1.toml     repeat for node-2.toml and node-3.toml
@@ -36,13 +36,7 @@ Then, in the same directory:
   millpond token create shipper --role write
 
 Exit codes: 0 success, 1 failure."#)]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand, Debug)]
-enum Command {
+pub(crate) enum Command {
     Create(CreateCertsArgs),
     Client(ClientCertArgs),
     Renew(RenewArgs),
@@ -69,7 +63,7 @@ tls/authority.pem yourself are kept."#)]
 }
 
 #[derive(ClapArgs, Debug)]
-struct ClusterFileArgs {
+pub(crate) struct ClusterFileArgs {
     /// Cluster file; certificates are kept in the `tls` directory next to it
     #[arg(long, value_name = "FILE", default_value = CLUSTER_FILE)]
     cluster: PathBuf,
@@ -90,7 +84,7 @@ A new extra name reissues the nodes' certificates. The names are kept in tls/ext
 `millpond certs renew`.
 
 Anyone with `authority.key` can issue certificates for any node or role. Do not copy it to the nodes."#)]
-struct CreateCertsArgs {
+pub(crate) struct CreateCertsArgs {
     #[command(flatten)]
     cluster_file: ClusterFileArgs,
     /// Cluster name, if a new cluster file is written
@@ -119,7 +113,7 @@ struct ValidityArgs {
   millpond certs client read
 
 The certificate grants the role for all tenants. For narrower access, create a token instead."#)]
-struct ClientCertArgs {
+pub(crate) struct ClientCertArgs {
     /// Role that the certificate grants
     #[arg(value_name = "ROLE", value_parser = Role::ALL.map(Role::as_str))]
     role: String,
@@ -136,7 +130,7 @@ struct ClientCertArgs {
 
 Nodes load the new certificates within seconds, without a restart. Revoked certificates are not renewed. The old certificates
 stay valid until they expire, and are kept in tls/replaced so that you can revoke them."#)]
-struct RenewArgs {
+pub(crate) struct RenewArgs {
     #[command(flatten)]
     cluster_file: ClusterFileArgs,
     #[command(flatten)]
@@ -150,7 +144,7 @@ struct RenewArgs {
 
 Adds a certificate revocation list (CRL) to tls/authority.pem. Copy that file to every node; they load it within seconds. To
 revoke a certificate from another CA, append that CA's CRL to the file instead."#)]
-struct RevokeCertsArgs {
+pub(crate) struct RevokeCertsArgs {
     /// Certificate files to revoke, in PEM format
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
@@ -177,8 +171,8 @@ impl ClusterFileArgs {
     }
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    match args.command {
+pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+    match command {
         Command::Create(args) => create(&args)?,
         Command::Client(args) => client(&args)?,
         Command::Renew(args) => renew(&args)?,
