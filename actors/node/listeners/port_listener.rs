@@ -60,9 +60,7 @@ impl BoundPort {
             (false, None) => drop(stream.peek(&mut first).await?),
         }
         if first[0] == tls::FIRST_BYTE {
-            return Ok(MaybeTlsStream::Tls(Box::new(
-                timeout(limits::HEADER_TIMEOUT, tls.accept_stream(stream)).await??,
-            )));
+            return timeout(limits::HEADER_TIMEOUT, tls.accept_stream(stream)).await?;
         }
         if requires_tls {
             Err(io::Error::other("the client does not use TLS"))

@@ -55,7 +55,7 @@ impl ClientSocket {
             match tls {
                 Some(tls) if peeked == 0 || first[0] == tls::FIRST_BYTE => {
                     self.is_tls.store(true, Ordering::Relaxed);
-                    let wire = MaybeTlsStream::Tls(Box::new(tls.accept_client(stream).await?));
+                    let wire = tls.accept_client(stream).await?;
                     let is_http2 = wire.is_http2();
                     Ok((wire, is_http2))
                 }

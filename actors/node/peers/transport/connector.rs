@@ -267,7 +267,7 @@ async fn connect_with_tls_fallback(
     let stream = connect(address).await?;
     let Some(tls) = tls.filter(|tls| tls.node_mode() != TlsMode::Off) else { return Ok(MaybeTlsStream::Plain(stream)) };
     match tls.dial(peer, stream).await {
-        Ok(stream) => Ok(MaybeTlsStream::Tls(Box::new(stream))),
+        Ok(stream) => Ok(stream),
         Err(error) if tls.node_mode() == TlsMode::Both && !is_certificate_error(&error) => {
             Ok(MaybeTlsStream::Plain(connect(address).await?))
         }
@@ -336,7 +336,7 @@ async fn negotiate_tls(
     stream.peek(&mut first).await?;
     if first[0] == tls::FIRST_BYTE {
         let stream = tls.accept_node(stream).await.map_err(to_dial_error)?;
-        return Ok(Ok(MaybeTlsStream::Tls(Box::new(stream))));
+        return Ok(Ok(stream));
     }
     Ok(if tls.node_mode() == TlsMode::Only { Err(stream) } else { Ok(MaybeTlsStream::Plain(stream)) })
 }

@@ -54,7 +54,7 @@ impl ClusterBidiStream for PeerStream {
     fn split(self: Box<Self>) -> (BoxRead, BoxWrite) {
         match self.wire {
             MaybeTlsStream::Plain(stream) => halves(stream.into_split()),
-            MaybeTlsStream::Tls(stream) => halves(tokio::io::split(*stream)),
+            wire @ MaybeTlsStream::Tls(_) => halves(tokio::io::split(wire)),
         }
     }
 

@@ -257,17 +257,17 @@ impl NodeTlsContext {
     }
 
     /// Performs the TLS handshake with an HTTP client.
-    pub async fn accept_client<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<TlsSession<S>> {
+    pub async fn accept_client<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<MaybeTlsStream<S>> {
         self.accept(stream, |material| &material.http_server).await
     }
 
     /// Performs the TLS handshake with a client of a non-HTTP port.
-    pub async fn accept_stream<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<TlsSession<S>> {
+    pub async fn accept_stream<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<MaybeTlsStream<S>> {
         self.accept(stream, |material| &material.stream_server).await
     }
 
     /// Performs the TLS handshake with a connecting node, which must present a certificate.
-    pub async fn accept_node<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<TlsSession<S>> {
+    pub async fn accept_node<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<MaybeTlsStream<S>> {
         self.accept(stream, |material| &material.peer_server).await
     }
 
@@ -275,21 +275,25 @@ impl NodeTlsContext {
         &self,
         stream: S,
         config: fn(&LoadedTlsConfig) -> &Arc<ServerConfig>,
-    ) -> io::Result<TlsSession<S>> {
+    ) -> io::Result<MaybeTlsStream<S>> {
         let material = self.current();
         let stream = TlsAcceptor::from(Arc::clone(config(&material))).accept(stream).await?;
         Ok(self.register_session(TlsSession::new(stream.into(), None), &material))
     }
 
     /// Performs the TLS handshake as a client. The server must present the certificate of `node`.
-    pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(&self, node: NodeId, stream: S) -> io::Result<TlsSession<S>> {
+    pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        node: NodeId,
+        stream: S,
+    ) -> io::Result<MaybeTlsStream<S>> {
         let (material, name) = (self.current(), self.server_name(node).map_err(io::Error::other)?);
         let stream = TlsConnector::from(Arc::clone(&material.peer_client)).connect(name.clone(), stream).await?;
         Ok(self.register_session(TlsSession::new(stream.into(), Some(name)), &material))
     }
 
     /// Registers a TLS connection, so that it is closed if a later reload revokes its peer. `used` is the configuration of its handshake.
-    fn register_session<S>(&self, session: TlsSession<S>, used: &Arc<LoadedTlsConfig>) -> TlsSession<S> {
+    fn register_session<S>(&self, session: TlsSession<S>, used: &Arc<LoadedTlsConfig>) -> MaybeTlsStream<S> {
         if let Some(peer) = &session.peer {
             self.peers.add(peer);
             // If the certificate files were reloaded during the handshake, verify the peer again: the reload checked only connections that
@@ -299,7 +303,7 @@ impl NodeTlsContext {
                 peer.reverify(&current);
             }
         }
-        session
+        MaybeTlsStream::Tls(Box::new(session))
     }
 
     /// Returns true if an already verified certificate belongs to `node`.

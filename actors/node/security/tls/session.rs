@@ -3,14 +3,12 @@
 //! Every protocol reads and writes through a [`TlsSession`], so none of them has to know about revocation.
 
 use std::io;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
-use std::task::{Context, Poll};
+use std::task::Context;
 
 use futures_util::task::AtomicWaker;
+use rustls::Error;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{CommonState, Error};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
 use super::LoadedTlsConfig;
@@ -104,48 +102,19 @@ impl<S> TlsSession<S> {
         Self { stream, peer }
     }
 
-    pub(super) fn get_ref(&self) -> (&S, &CommonState) {
-        self.stream.get_ref()
+    pub(super) fn stream(&self) -> &TlsStream<S> {
+        &self.stream
     }
 
-    fn check_writable(&self, cx: &Context<'_>) -> io::Result<()> {
-        self.peer.as_ref().map_or(Ok(()), |peer| peer.check(&peer.writer, cx))
-    }
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for TlsSession<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    /// Returns the stream for a read, unless the peer is no longer trusted.
+    pub(super) fn reader(&mut self, cx: &Context<'_>) -> io::Result<&mut TlsStream<S>> {
         self.peer.as_ref().map_or(Ok(()), |peer| peer.check(&peer.reader, cx))?;
-        Pin::new(&mut self.stream).poll_read(cx, buf)
-    }
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TlsSession<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.check_writable(cx)?;
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        Ok(&mut self.stream)
     }
 
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        self.check_writable(cx)?;
-        Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.check_writable(cx)?;
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.check_writable(cx)?;
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    /// Like [`Self::reader`], for a write.
+    pub(super) fn writer(&mut self, cx: &Context<'_>) -> io::Result<&mut TlsStream<S>> {
+        self.peer.as_ref().map_or(Ok(()), |peer| peer.check(&peer.writer, cx))?;
+        Ok(&mut self.stream)
     }
 }

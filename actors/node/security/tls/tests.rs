@@ -102,7 +102,7 @@ async fn try_connect(one: &NodeTlsContext, two: &NodeTlsContext) -> (bool, bool)
     };
     let accepted = async {
         let mut stream = two.accept_node(far).await.ok()?;
-        let shown = stream.get_ref().1.peer_certificates()?.first()?.clone();
+        let shown = stream.certificate()?.clone();
         stream.read_u8().await.ok()?;
         stream.write_u8(8).await.ok()?;
         stream.flush().await.ok()?;
@@ -178,7 +178,10 @@ fn pair(authority: &TestCa) -> (NodeTlsContext, NodeTlsContext) {
     (authority.node("one").unwrap(), authority.node("two").unwrap())
 }
 
-async fn connected(one: &NodeTlsContext, two: &NodeTlsContext) -> (TlsSession<DuplexStream>, TlsSession<DuplexStream>) {
+async fn connected(
+    one: &NodeTlsContext,
+    two: &NodeTlsContext,
+) -> (MaybeTlsStream<DuplexStream>, MaybeTlsStream<DuplexStream>) {
     let (near, far) = tokio::io::duplex(1 << 16);
     tokio::try_join!(one.dial(NodeId(2), near), two.accept_node(far)).unwrap()
 }
