@@ -90,7 +90,7 @@ async fn follow(
         let (records, generation) =
             (evaluated.transitions.iter().map(|transition| transition.alert.value as u64).sum(), state.generation);
         term.record(&rule.identity, generation, evaluated).await?;
-        term.metrics().matched(records);
+        term.metrics().matched.inc_by(records);
         pause.reset();
         // The batch is only valid on top of this evaluation, even if another evaluator has stored a later one.
         state = term.state(&rule.identity)?;

@@ -9,7 +9,7 @@ use crate::runtime::metrics::{CounterFamily, MetricSet, Metrics};
 #[derive(Debug)]
 pub(super) struct AlertMetrics {
     evaluations: CounterFamily<1>,
-    matched: Counter,
+    pub(super) matched: Counter,
     notifications: CounterFamily<2>,
 }
 
@@ -27,10 +27,6 @@ impl AlertMetrics {
     /// Counts evaluations that were `done`, that `failed`, or that were `skipped` for good.
     pub(super) fn evaluated(&self, outcome: &'static str, count: u64) {
         self.evaluations.get_or_create(&[("outcome", outcome.into())]).inc_by(count);
-    }
-
-    pub(super) fn matched(&self, records: u64) {
-        self.matched.inc_by(records);
     }
 
     /// Counts notifications that were `sent`, that `failed` and will be retried, or that were `dropped`.

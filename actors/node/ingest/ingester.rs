@@ -218,7 +218,7 @@ impl Ingester {
                 }
                 Effect::Duplicate => {
                     tracing::debug!(name: "duplicate_part", "received a duplicate part");
-                    self.arguments.metrics.duplicate();
+                    self.arguments.metrics.duplicates.inc();
                 }
             }
         }

@@ -28,8 +28,8 @@ pub struct IngestMetrics {
     repaired: CounterFamily<2>,
     equal_bodies: CounterFamily<1>,
     piped: CounterFamily<1>,
-    spooled_bytes: Counter,
-    duplicates: Counter,
+    pub spooled_bytes: Counter,
+    pub duplicates: Counter,
     /// The number of refused records and the time of the last refusal, per protocol and reason.
     refusals: Mutex<BTreeMap<RefusalCause, (u64, Instant)>>,
 }
@@ -71,11 +71,6 @@ impl IngestMetrics {
         }
     }
 
-    /// Counts a batch of a retried request that a shard skipped because it was already stored.
-    pub fn duplicate(&self) {
-        self.duplicates.inc();
-    }
-
     /// Counts records that were not stored.
     pub fn refused(&self, protocol: &'static str, reason: &'static str, records: u64) {
         if records == 0 {
@@ -114,11 +109,6 @@ impl IngestMetrics {
         }
     }
 
-    /// Counts bytes of a large Fluent chunk that were buffered on disk.
-    pub fn spooled(&self, bytes: u64) {
-        self.spooled_bytes.inc_by(bytes);
-    }
-
     /// Returns the counts of records refused since the node started, per protocol and reason.
     pub fn refusals(&self) -> Vec<RejectedRecordsReport> {
         let refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
@@ -145,7 +135,7 @@ mod tests {
         metrics.ingested("loki", 204, 10, 1_000);
         metrics.ingested("loki", 400, 0, 0);
         metrics.refused("loki", "line_too_long", 2);
-        metrics.duplicate();
+        metrics.duplicates.inc();
         assert_scraped(
             &registry,
             &[

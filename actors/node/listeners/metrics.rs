@@ -7,9 +7,9 @@ use crate::runtime::metrics::{MetricSet, Metrics};
 /// Counters of requests that reach no handler.
 #[derive(Debug)]
 pub struct ListenerMetrics {
-    logins_failed: Counter,
-    logins_deferred: Counter,
-    unknown_paths: Counter,
+    pub logins_failed: Counter,
+    pub logins_deferred: Counter,
+    pub unknown_paths: Counter,
 }
 
 impl MetricSet for ListenerMetrics {
@@ -23,21 +23,6 @@ impl MetricSet for ListenerMetrics {
     }
 }
 
-impl ListenerMetrics {
-    pub fn login_failed(&self) {
-        self.logins_failed.inc();
-    }
-
-    /// Counts a request that must be retried because this node could not check its token.
-    pub fn login_deferred(&self) {
-        self.logins_deferred.inc();
-    }
-
-    pub fn unknown_path(&self) {
-        self.unknown_paths.inc();
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -46,7 +31,7 @@ mod tests {
     #[test]
     fn unknown_paths_are_exported() {
         let registry = Metrics::default();
-        registry.of::<ListenerMetrics>().unknown_path();
+        registry.of::<ListenerMetrics>().unknown_paths.inc();
         assert_scraped(&registry, &["millpond_unknown_paths_total 1"]);
     }
 }

@@ -145,7 +145,7 @@ impl BundlingPass {
             };
         }
         if let Err(why) = &outcome {
-            context.metrics.of::<ShardMetrics>().bundle_failed();
+            context.metrics.of::<ShardMetrics>().bundle_failures.inc();
             self.myself.detail("bundle", format_args!("failed: {why}"));
             tracing::warn!(%shard, reason = %why, "cannot bundle segments; will retry");
         }

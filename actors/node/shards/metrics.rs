@@ -13,14 +13,14 @@ use crate::runtime::metrics::{CounterFamily, DurationHistogram, MetricSet, Metri
 /// Metrics of commits, seals, compaction and retention.
 #[derive(Debug)]
 pub struct ShardMetrics {
-    commit: DurationHistogram,
+    pub commit: DurationHistogram,
     sealed_bytes: Counter,
     seal: DurationHistogram,
     written_bytes: CounterFamily<1>,
     compaction: DurationHistogram,
-    adopted_bytes: Counter,
+    pub adopted_bytes: Counter,
     bundled_segments: Counter,
-    bundle_failures: Counter,
+    pub bundle_failures: Counter,
     dropped_segments: Counter,
     dropped_bytes: Counter,
 }
@@ -43,11 +43,6 @@ impl MetricSet for ShardMetrics {
 }
 
 impl ShardMetrics {
-    /// Records the time that an entry proposed on this node took to be committed and applied.
-    pub fn committed(&self, took: Duration) {
-        self.commit.observe(took);
-    }
-
     /// Records that `raw_bytes` of in-memory records were written to a segment file of `file_bytes`.
     pub fn sealed(&self, raw_bytes: u64, file_bytes: u64, took: Duration) {
         self.sealed_bytes.inc_by(raw_bytes);
@@ -61,18 +56,9 @@ impl ShardMetrics {
         self.compaction.observe(took);
     }
 
-    /// Counts bytes of segment files that this replica downloaded from the leader instead of encoding them itself.
-    pub fn adopted(&self, bytes: u64) {
-        self.adopted_bytes.inc_by(bytes);
-    }
-
     /// Counts the segments of a new bundle.
     pub fn bundled(&self, segments: u32) {
         self.bundled_segments.inc_by(segments.into());
-    }
-
-    pub fn bundle_failed(&self) {
-        self.bundle_failures.inc();
     }
 
     /// Counts segments that retention deleted.
@@ -113,10 +99,10 @@ impl TransferMetrics {
 /// Metrics of scrubbing and repair.
 #[derive(Debug)]
 pub struct ScrubMetrics {
-    bytes: Counter,
-    damaged: Counter,
+    pub bytes: Counter,
+    pub damaged: Counter,
     repairs: CounterFamily<1>,
-    divergence: Counter,
+    pub divergence: Counter,
 }
 
 impl MetricSet for ScrubMetrics {
@@ -132,23 +118,9 @@ impl MetricSet for ScrubMetrics {
 }
 
 impl ScrubMetrics {
-    pub fn scrubbed(&self, bytes: u64) {
-        self.bytes.inc_by(bytes);
-    }
-
-    /// Counts a damaged or missing file.
-    pub fn damaged(&self) {
-        self.damaged.inc();
-    }
-
     /// Counts a file repair. The outcome is `repaired`, `failed`, or `renewed` if a new snapshot was requested instead.
     pub fn repair_ended(&self, outcome: &'static str) {
         self.repairs.get_or_create(&[("outcome", outcome.into())]).inc();
-    }
-
-    /// Counts a segment for which another replica has different records at the same offsets.
-    pub fn diverged(&self) {
-        self.divergence.inc();
     }
 }
 
@@ -229,7 +201,7 @@ mod tests {
     fn events_are_exported() {
         let registry = Metrics::default();
         let (shard, transfer) = (registry.of::<ShardMetrics>(), registry.of::<TransferMetrics>());
-        shard.committed(Duration::from_millis(5));
+        shard.commit.observe(Duration::from_millis(5));
         shard.sealed(1 << 20, 90_000, Duration::from_millis(8));
         shard.compacted(170_000, Duration::from_millis(9));
         shard.dropped(2, 9_000);

@@ -180,7 +180,7 @@ impl Scrubber {
         self.worker.myself.detail("repair", format_args!("{file} is damaged"));
         // A file whose repair fails is checked repeatedly. Report it only once.
         if self.damaged.len() < limits::SUSPECTS_MAX && !self.damaged.contains(&file) {
-            self.worker.arguments.context.metrics.of::<ScrubMetrics>().damaged();
+            self.worker.arguments.context.metrics.of::<ScrubMetrics>().damaged.inc();
             tracing::warn!(%shard, file = %file, offset = at, error = %why, "a file is damaged");
             self.damaged.insert(file);
         }
@@ -224,7 +224,7 @@ impl Scrubber {
     fn diverges(&mut self, node: NodeId, (from, to): (Offset, Offset)) {
         if self.diverging.insert((node, from)) {
             let worker = &self.worker;
-            worker.arguments.context.metrics.of::<ScrubMetrics>().diverged();
+            worker.arguments.context.metrics.of::<ScrubMetrics>().divergence.inc();
             worker.myself.detail("diverges", format_args!("offsets {from} to {to} from node {node}"));
             let shard = worker.arguments.shard;
             tracing::error!(%shard, node = node.0, from = from.0, to = to.0, "replicas have different records at the same offsets");

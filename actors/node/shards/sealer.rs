@@ -200,7 +200,7 @@ impl Sealer {
         let shard = self.shard;
         match state_machine::write_leader_segment(&*self.context.env.disk, shard, offsets, digest, fetched.blocks) {
             Ok(segment) => {
-                self.context.metrics.of::<ShardMetrics>().adopted(segment.meta().bytes);
+                self.context.metrics.of::<ShardMetrics>().adopted_bytes.inc_by(segment.meta().bytes);
                 tracing::debug!(name: "leader_segment_adopted", %shard, "verified the leader's segment");
                 Some(segment)
             }

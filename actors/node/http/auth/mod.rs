@@ -192,7 +192,11 @@ impl Authenticator {
     }
 
     fn count_failure(&self, error: &AccessError) {
-        if error.class() == ErrorClass::Retry { self.metrics.login_deferred() } else { self.metrics.login_failed() }
+        if error.class() == ErrorClass::Retry {
+            self.metrics.logins_deferred.inc();
+        } else {
+            self.metrics.logins_failed.inc();
+        }
     }
 
     /// Authenticates a connection whose protocol cannot carry a token, by its client certificate if authentication is on. Returns `None` if

@@ -116,7 +116,7 @@ impl HttpService {
     /// Counts and audits a connection that failed authentication before it sent a request.
     pub(crate) fn record_rejected_connection(&self, protocol: &str, from: IpAddr, why: &str) {
         if !self.is_reserved {
-            self.shared.metrics.login_failed();
+            self.shared.metrics.logins_failed.inc();
         }
         self.shared.audit.refused(AuditRequest::connection(protocol, from), StatusCode::UNAUTHORIZED.as_u16(), why);
     }
@@ -225,7 +225,7 @@ impl HttpService {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             return response;
         }
-        self.shared.metrics.unknown_path();
+        self.shared.metrics.unknown_paths.inc();
         RequestError::new(StatusCode::NOT_FOUND, UNKNOWN_PATH).with_code(ErrorCode::UnknownPath).into_response()
     }
 

@@ -63,7 +63,7 @@ impl SpooledChunk {
         let (bytes, file) = (inbox.take(length), Arc::clone(&self.file));
         self.hash.update(&bytes);
         relay.ingest.spool.run(move || file.write_at(offset, &bytes).map_err(spool_error)).await?;
-        relay.ingest.metrics.spooled(length as u64);
+        relay.ingest.metrics.spooled_bytes.inc_by(length as u64);
         Ok(self.outline.is_complete())
     }
 

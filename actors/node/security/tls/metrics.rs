@@ -5,7 +5,7 @@ use crate::runtime::metrics::{MetricSet, Metrics, OptionalGauge};
 /// The state of the node's certificates.
 #[derive(Debug)]
 pub struct TlsMetrics {
-    expires: OptionalGauge,
+    pub expires: OptionalGauge,
     refused: OptionalGauge,
 }
 
@@ -25,11 +25,6 @@ impl MetricSet for TlsMetrics {
 }
 
 impl TlsMetrics {
-    /// Records the earliest expiry of the node's certificates, in seconds since the Unix epoch.
-    pub fn certificate_expires(&self, at: i64) {
-        self.expires.set(at);
-    }
-
     pub fn set_refused(&self, is_refused: bool) {
         self.refused.set(is_refused.into());
     }

@@ -120,7 +120,7 @@ impl CertificateWatcher {
         let mut expiries = self.arguments.tls.files();
         expiries.sort_by_key(|expiry| expiry.expires);
         if let Some(CertificateFile { path: file, expires: at, .. }) = expiries.first() {
-            self.arguments.metrics.certificate_expires(*at);
+            self.arguments.metrics.expires.set(*at);
             myself.detail("expires", format_args!("{file} in {} d", (at - now).div_euclid(DAY)));
         }
         for expiry in expiries {

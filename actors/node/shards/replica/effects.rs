@@ -164,7 +164,7 @@ impl ReplicaActor {
         match applied {
             ApplyResult::Batch(verdicts) => {
                 if let Some((reply, since)) = waiting {
-                    self.arguments.metrics.committed(since.elapsed());
+                    self.arguments.metrics.commit.observe(since.elapsed());
                     reply.send(AppendOutcome::Applied(verdicts));
                 }
             }

@@ -38,7 +38,7 @@ impl ScrubWorker {
             Ok((scrub::scrub_targets(disk, shard)?, scrub::saved_position(disk, shard)))
         };
         let (files, resumed_at) = self.with_dir_lock(list).await?;
-        self.arguments.context.metrics.of::<ScrubMetrics>().scrubbed(files.bytes);
+        self.arguments.context.metrics.of::<ScrubMetrics>().bytes.inc_by(files.bytes);
         if files.damaged.is_some() {
             self.report_suspect(SuspectFile::Snapshot);
         }
@@ -110,7 +110,7 @@ impl ScrubWorker {
             };
             let chunk = scrub.next_chunk_len(limits::SCRUB_CHUNK_BYTES) as u64;
             sleep(context.transfers.reserve_scrub(chunk)).await;
-            context.metrics.of::<ScrubMetrics>().scrubbed(chunk);
+            context.metrics.of::<ScrubMetrics>().bytes.inc_by(chunk);
             round.bytes += chunk;
             progress = self.with_dir_lock(move |_, _| Ok(scrub.step(limits::SCRUB_CHUNK_BYTES)?)).await;
         }
