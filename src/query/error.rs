@@ -272,6 +272,11 @@ pub enum QueryError {
 }
 
 impl QueryError {
+    /// Returns the error for a request parameter whose value is not what is `expected`.
+    pub fn parameter(name: &str, value: impl ToString, expected: &str) -> Self {
+        Self::Parameter { name: name.to_owned(), value: value.to_string(), expected: expected.to_owned() }
+    }
+
     /// Converts an error from decoding a message from another node. `supported_version` is the version that this node supports.
     pub fn from_decode_error(what: &str, supported_version: u8, error: VersionedDecodeError) -> Self {
         let (version, why) = match error {

@@ -169,7 +169,7 @@ impl StreamsQuery {
     /// Parses each of `selectors` as a stream selector.
     pub(super) fn new(want: StreamsResultKind, selectors: &[&str], start: i64, end: i64) -> Result<Self, QueryError> {
         if end < start {
-            return Err(invalid_parameter("end", end, "a time at or after start"));
+            return Err(QueryError::parameter("end", end, "a time at or after start"));
         }
         let selectors = selectors.iter().map(|text| parser::parse_selector(text)).collect::<Result<_, _>>()?;
         Ok(Self { want, selectors, start, end })
@@ -293,16 +293,12 @@ pub(super) fn default_step(range: i64) -> i64 {
     (range / DEFAULT_POINTS / SECOND * SECOND).max(SECOND)
 }
 
-fn invalid_parameter(name: &str, value: impl ToString, expected: &str) -> QueryError {
-    QueryError::Parameter { name: name.to_owned(), value: value.to_string(), expected: expected.to_owned() }
-}
-
 /// Validates the `limit` parameter, or returns its default.
 pub fn limit(request: Option<u64>) -> Result<u32, QueryError> {
     let (default, most) = RECORDS_PER_RESULT;
     let limit = request.unwrap_or(default as u64);
     if limit == 0 {
-        return Err(invalid_parameter("limit", limit, "a positive number"));
+        return Err(QueryError::parameter("limit", limit, "a positive number"));
     }
     if limit > most as u64 {
         return Err(QueryError::TooManyRecords { limit, max: most });
@@ -362,7 +358,7 @@ impl Query {
     pub fn range(text: &str, parameters: RangeParameters) -> Result<Self, QueryError> {
         let RangeParameters { start, end, step, direction, .. } = parameters;
         if end < start {
-            return Err(invalid_parameter("end", end, "a time at or after start"));
+            return Err(QueryError::parameter("end", end, "a time at or after start"));
         }
         match parse(text)? {
             LogQlExpr::Logs(logs) => {
@@ -370,10 +366,11 @@ impl Query {
                 Ok(Self::Logs(LogQuery { logs, start, end, limit, direction, after: None }))
             }
             LogQlExpr::Metric(expr) => {
-                let range = end.checked_sub(start).ok_or(invalid_parameter("start", start, "a time closer to end"))?;
+                let range =
+                    end.checked_sub(start).ok_or(QueryError::parameter("start", start, "a time closer to end"))?;
                 let step = step.unwrap_or(default_step(range));
                 if step <= 0 {
-                    return Err(invalid_parameter("step", step, "a positive duration"));
+                    return Err(QueryError::parameter("step", step, "a positive duration"));
                 }
                 let steps = (range / step).cast_unsigned();
                 if steps > STEPS_MAX as u64 {
@@ -403,7 +400,7 @@ impl Query {
     fn metric(query: MetricQuery) -> Result<Self, QueryError> {
         let ranges = leaves(&query.expr);
         if ranges.len() > QUERY_RANGES_MAX {
-            return Err(invalid_parameter(
+            return Err(QueryError::parameter(
                 "query",
                 format!("{} range expressions", ranges.len()),
                 "fewer range expressions",
@@ -411,7 +408,7 @@ impl Query {
         }
         for RangeAggregationRef { range, .. } in ranges {
             if query.points.earlier(range.offset).is_none() {
-                return Err(invalid_parameter(
+                return Err(QueryError::parameter(
                     "offset",
                     range.offset,
                     "an offset that keeps all points within the supported time range",

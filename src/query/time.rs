@@ -25,10 +25,12 @@ pub fn duration(text: &str) -> Option<i64> {
 pub fn parse_duration(name: &str, text: &str) -> Result<i64, QueryError> {
     let found = units::parse_duration(text).or_else(|| units::parse_seconds(text));
     let found = found.and_then(to_nanoseconds).filter(|nanoseconds| *nanoseconds > 0);
-    found.ok_or_else(|| QueryError::Parameter {
-        name: name.to_owned(),
-        value: text.to_owned(),
-        expected: format!("{DURATION_SYNTAX} or seconds as a decimal number, greater than zero"),
+    found.ok_or_else(|| {
+        QueryError::parameter(
+            name,
+            text,
+            &format!("{DURATION_SYNTAX} or seconds as a decimal number, greater than zero"),
+        )
     })
 }
 
@@ -50,11 +52,10 @@ pub fn parse_time(name: &str, text: &str) -> Result<i64, QueryError> {
         let known = text.contains(['e', 'E']) && nanoseconds.abs() < 9.2e18;
         known.then_some(nanoseconds as i64)
     };
-    number().or_else(exponent).or_else(|| parse_rfc3339(text)).ok_or_else(|| QueryError::Parameter {
-        name: name.to_owned(),
-        value: text.to_owned(),
-        expected: "nanoseconds, seconds as a decimal number, or RFC 3339".to_owned(),
-    })
+    number()
+        .or_else(exponent)
+        .or_else(|| parse_rfc3339(text))
+        .ok_or_else(|| QueryError::parameter(name, text, "nanoseconds, seconds as a decimal number, or RFC 3339"))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::distribution::{Distribution, Unit, measurement};
-use super::{OverviewQuery, invalid_parameter, parse_limit};
+use super::{OverviewQuery, parse_limit};
 use crate::ast::LogExpr;
 use crate::error::QueryError;
 use crate::plan::Query;
@@ -54,7 +54,7 @@ pub fn parse_names(parameter: &str, text: &str) -> Result<Vec<String>, QueryErro
     let names: Vec<String> = names.map(|name| label_name(name).into_owned()).collect();
     if names.len() > SEARCH_NAMES_MAX {
         let found = format!("{} names", names.len());
-        return Err(invalid_parameter(parameter, found, &format!("at most {SEARCH_NAMES_MAX} names")));
+        return Err(QueryError::parameter(parameter, found, &format!("at most {SEARCH_NAMES_MAX} names")));
     }
     Ok(names)
 }
@@ -63,7 +63,7 @@ impl Query {
     /// Plans a query for field counts, with at most `limit` values per name.
     pub fn field_counts(query: FieldCountsQuery, limit: Option<u64>) -> Result<Self, QueryError> {
         if let Some((_, end)) = query.selection.filter(|(start, end)| end < start) {
-            return Err(invalid_parameter("selection_end", end, "a time at or after selection_start"));
+            return Err(QueryError::parameter("selection_end", end, "a time at or after selection_start"));
         }
         let limit = parse_limit("limit", limit, COUNTED_VALUES_PER_RESULT)?;
         Ok(Self::Overview(OverviewQuery::FieldCounts(query, limit)))

@@ -203,10 +203,10 @@ impl Query {
     pub fn detected_fields(text: &str, field: Option<String>, parameters: FieldParameters) -> Result<Self, QueryError> {
         let FieldParameters { start, end, line_limit, limit } = parameters;
         let LogQlExpr::Logs(logs) = plan::parse(text)? else {
-            return Err(invalid_parameter("query", text, "a log query"));
+            return Err(QueryError::parameter("query", text, "a log query"));
         };
         if end < start {
-            return Err(invalid_parameter("end", end, "a time at or after start"));
+            return Err(QueryError::parameter("end", end, "a time at or after start"));
         }
         let line_limit = parse_limit("line_limit", line_limit, limits::FIELD_LINES)?;
         let limit = parse_limit("limit", limit, limits::FIELDS_PER_RESULT)?;
@@ -229,7 +229,7 @@ impl Query {
 fn parse_limit(name: &str, request: Option<u64>, (default, most): (usize, usize)) -> Result<u32, QueryError> {
     let number = request.map_or(Some(default), |request| usize::try_from(request).ok());
     let fits = number.filter(|number| (1..=most).contains(number)).and_then(|number| u32::try_from(number).ok());
-    fits.ok_or_else(|| invalid_parameter(name, request.unwrap_or_default(), &format!("a number from 1 to {most}")))
+    fits.ok_or_else(|| QueryError::parameter(name, request.unwrap_or_default(), &format!("a number from 1 to {most}")))
 }
 
 impl OverviewQuery {
@@ -431,20 +431,16 @@ fn labels(pairs: NameValuePairs) -> Labels {
     Labels::new(pairs)
 }
 
-fn invalid_parameter(name: &str, value: impl ToString, expected: &str) -> QueryError {
-    QueryError::Parameter { name: name.to_owned(), value: value.to_string(), expected: expected.to_owned() }
-}
-
 /// Divides [start, end) into time buckets, at least one.
 ///
 /// # Errors
 /// `QueryError::TooManyPoints` if there are too many buckets. `QueryError::Parameter` if the range or step is invalid.
 fn time_buckets(start: i64, end: i64, step: Option<i64>) -> Result<EvalPoints, QueryError> {
     let range = end.checked_sub(start).filter(|range| *range >= 0);
-    let range = range.ok_or_else(|| invalid_parameter("end", end, "a time at or after start"))?;
+    let range = range.ok_or_else(|| QueryError::parameter("end", end, "a time at or after start"))?;
     let step = step.unwrap_or_else(|| plan::default_step(range));
     if step <= 0 {
-        return Err(invalid_parameter("step", step, "a positive duration"));
+        return Err(QueryError::parameter("step", step, "a positive duration"));
     }
     let count = (range / step + i64::from(range % step != 0)).max(1);
     let max = limits::POINTS_MAX;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::patterns::{LogPattern, PartialPattern, PatternMiner, PatternsQuery};
-use super::{OverviewQuery, invalid_parameter, time_buckets};
+use super::{OverviewQuery, time_buckets};
 use crate::ast::LogExpr;
 use crate::error::QueryError;
 use crate::plan::{EvalPoints, Query};
@@ -65,7 +65,7 @@ impl Query {
             let first = buckets.step.checked_mul(buckets.count.into()).and_then(|span| current.checked_sub(span));
             let both = first.map(|start| EvalPoints { start, count: 2 * buckets.count, ..buckets });
             buckets = (both.filter(EvalPoints::is_valid))
-                .ok_or_else(|| invalid_parameter("start", current, "a range with a period before it"))?;
+                .ok_or_else(|| QueryError::parameter("start", current, "a range with a period before it"))?;
             start = current - (end - current);
         }
         Ok(Self::Overview(OverviewQuery::Trends(TrendsQuery { logs, start, current, end, buckets, by_service })))

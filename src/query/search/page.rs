@@ -68,11 +68,7 @@ impl FromStr for RecordId {
             let (offset, shard) = (parts.next()?.parse().ok()?, ShardId(parts.next()?.parse().ok()?));
             Some(Self { timestamp: parts.next()?.parse().ok()?, shard, offset })
         };
-        parse().ok_or_else(|| QueryError::Parameter {
-            name: "cursor".to_owned(),
-            value: text.to_owned(),
-            expected: "the `next` of a page, or the `id` of a record".to_owned(),
-        })
+        parse().ok_or_else(|| QueryError::parameter("cursor", text, "the `next` of a page, or the `id` of a record"))
     }
 }
 

@@ -67,13 +67,7 @@ impl RequestParams {
 
     /// Parses a parameter as an unsigned integer.
     pub fn number(&self, name: &str) -> Result<Option<u64>, QueryError> {
-        let parse = |value: &str| {
-            value.parse().map_err(|_| QueryError::Parameter {
-                name: name.to_owned(),
-                value: value.to_owned(),
-                expected: "a whole number".to_owned(),
-            })
-        };
+        let parse = |value: &str| value.parse().map_err(|_| QueryError::parameter(name, value, "a whole number"));
         self.get(name).map(parse).transpose()
     }
 
@@ -82,11 +76,7 @@ impl RequestParams {
         match self.get(name) {
             None | Some("false" | "0") => Ok(false),
             Some("true" | "1") => Ok(true),
-            Some(value) => Err(QueryError::Parameter {
-                name: name.to_owned(),
-                value: value.to_owned(),
-                expected: "true or false".to_owned(),
-            }),
+            Some(value) => Err(QueryError::parameter(name, value, "true or false")),
         }
     }
 }

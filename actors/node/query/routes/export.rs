@@ -16,7 +16,7 @@ use millpond_core::query::plan::Query;
 use millpond_core::query::search::page::RecordFormat;
 use tokio::time::{Instant, sleep};
 
-use super::request::{invalid, respond};
+use super::request::respond;
 use super::search::{page_request, records_response};
 use super::streaming;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
@@ -33,10 +33,10 @@ async fn export(admission: QueryAdmission, request: Request) -> Response {
     respond(admission, "export", request, |context| async move {
         let left = context.params.number("limit")?.unwrap_or(u64::MAX);
         if left == 0 {
-            return Err(invalid("limit", "0", "a positive number, or no limit for all records").into());
+            return Err(QueryError::parameter("limit", "0", "a positive number, or no limit for all records").into());
         }
         if context.params.get("format") == Some("json") {
-            return Err(invalid("format", "json", "ndjson, csv or text").into());
+            return Err(QueryError::parameter("format", "json", "ndjson, csv or text").into());
         }
         let (request, content_type) = page_request(&context, page_limit(left), RecordFormat::Ndjson)?;
         // The first page comes before the headers, so that its error has a status code.

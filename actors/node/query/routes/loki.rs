@@ -6,8 +6,8 @@ use millpond_core::query::QueryError;
 use millpond_core::query::plan::{Query, RangeParameters, StreamsResultKind};
 
 use super::request::{
-    INSTANT, LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE, RANGE_DEFAULT, direction, invalid, query_text,
-    run_query, selectors, step, time,
+    INSTANT, LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE, RANGE_DEFAULT, direction, query_text, run_query,
+    selectors, step, time,
 };
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes, path_param};
 use crate::query::QueryAdmission;
@@ -27,7 +27,11 @@ async fn query_range(admission: QueryAdmission, request: Request) -> Response {
     run_query(&admission, RANGE, request, |context| {
         let (start, end) = context.range(RANGE_DEFAULT)?;
         if let Some(value) = context.params.get("interval") {
-            return Err(invalid("interval", value, "no interval, because all records up to the limit are returned"));
+            return Err(QueryError::parameter(
+                "interval",
+                value,
+                "no interval, because all records up to the limit are returned",
+            ));
         }
         let step = step(&context.params)?;
         let (limit, direction) = (context.params.number("limit")?, direction(&context.params)?);

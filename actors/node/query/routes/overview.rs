@@ -15,7 +15,7 @@ use millpond_core::query::plan::Query;
 use serde_json::{Value, json};
 
 use super::request::{
-    LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE_DEFAULT, invalid, query_text, run_query, selectors, step,
+    LABELS_RANGE_DEFAULT, QueryRequestContext, RANGE_DEFAULT, query_text, run_query, selectors, step,
 };
 use crate::http::common::params::RequestParams;
 use crate::http::common::response::json as answer_json;
@@ -59,7 +59,7 @@ fn volume_query(context: &QueryRequestContext, ranged: bool) -> Result<Query, Qu
     let by_labels = match params.get("aggregateBy") {
         None | Some("series") => false,
         Some("labels") => true,
-        Some(value) => return Err(invalid("aggregateBy", value, "series or labels")),
+        Some(value) => return Err(QueryError::parameter("aggregateBy", value, "series or labels")),
     };
     let (limit, target) = (params.number("limit")?, params.get("targetLabels"));
     let parameters = VolumeParameters { start, end, step: step(params)?, ranged, limit, target, by_labels };

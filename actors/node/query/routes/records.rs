@@ -15,7 +15,7 @@ use millpond_core::query::partial::{PartialData, PartialRecords, PartialResult};
 use millpond_core::query::plan::OffsetQuery;
 use millpond_core::query::responses::{offsets_json, offsets_ndjson};
 
-use super::request::{invalid, respond};
+use super::request::respond;
 use super::{stale, streaming};
 use crate::http::common::params::{RequestParams, parse_shard};
 use crate::http::error::RequestError;
@@ -57,7 +57,7 @@ fn plan(params: &RequestParams) -> Result<(OffsetQuery, ReadSource), QueryError>
     let source = match params.get("source") {
         None | Some("leader") => ReadSource::Leader,
         Some("local") => ReadSource::Local,
-        Some(value) => return Err(invalid("source", value, "leader or local")),
+        Some(value) => return Err(QueryError::parameter("source", value, "leader or local")),
     };
     Ok((OffsetQuery { logs: None, from: params.number("from")?, limit, since: None }, source))
 }

@@ -171,12 +171,8 @@ pub(super) fn direction(params: &RequestParams) -> Result<SortDirection, QueryEr
     match params.get("direction").map(str::to_ascii_lowercase).as_deref() {
         None | Some("backward") => Ok(SortDirection::Backward),
         Some("forward") => Ok(SortDirection::Forward),
-        Some(value) => Err(invalid("direction", value, "forward or backward")),
+        Some(value) => Err(QueryError::parameter("direction", value, "forward or backward")),
     }
-}
-
-pub(super) fn invalid(name: &str, value: &str, expected: &str) -> QueryError {
-    QueryError::Parameter { name: name.to_owned(), value: value.to_owned(), expected: expected.to_owned() }
 }
 
 pub(super) fn step(params: &RequestParams) -> Result<Option<i64>, QueryError> {

@@ -11,7 +11,7 @@ use millpond_core::query::plan::{self, LogQuery, Query};
 use millpond_core::query::search::page::{PageRequest, RecordFormat};
 use millpond_core::query::{QueryError, search};
 
-use super::request::{QueryRequestContext, RANGE_DEFAULT, direction, invalid, respond, run_query, step};
+use super::request::{QueryRequestContext, RANGE_DEFAULT, direction, respond, run_query, step};
 use super::streaming;
 use crate::http::common::params::RequestParams;
 use crate::http::error::RequestError;
@@ -30,22 +30,24 @@ pub(super) fn routes(admission: QueryAdmission) -> Routes {
 /// Parses the plain search `q`, or the LogQL log query `query`. With neither, all records match.
 pub(super) fn logs(params: &RequestParams) -> Result<LogExpr, QueryError> {
     match (params.get("q"), params.get("query")) {
-        (Some(text), Some(_)) => Err(invalid("q", text, "either q for a plain search or query for LogQL, not both")),
+        (Some(text), Some(_)) => {
+            Err(QueryError::parameter("q", text, "either q for a plain search or query for LogQL, not both"))
+        }
         (text, None) => search::log_query(text.unwrap_or("")),
         (None, Some(text)) => match plan::parse(text)? {
             LogQlExpr::Logs(logs) => Ok(logs),
-            LogQlExpr::Metric(_) => Err(invalid("query", text, "a log query, not a metric query")),
+            LogQlExpr::Metric(_) => Err(QueryError::parameter("query", text, "a log query, not a metric query")),
         },
     }
 }
 
 fn parse_time(name: &str, text: &str) -> Result<i64, QueryError> {
-    timestamp::parse(text).ok_or_else(|| invalid(name, text, "RFC 3339, or Unix time in s, ms, us or ns"))
+    timestamp::parse(text).ok_or_else(|| QueryError::parameter(name, text, "RFC 3339, or Unix time in s, ms, us or ns"))
 }
 
 fn range(context: &QueryRequestContext) -> Result<(i64, i64), QueryError> {
     let (start, end) = context.range_with(RANGE_DEFAULT, parse_time)?;
-    if end < start { Err(invalid("end", &end.to_string(), "a time at or after start")) } else { Ok((start, end)) }
+    if end < start { Err(QueryError::parameter("end", end, "a time at or after start")) } else { Ok((start, end)) }
 }
 
 fn format(params: &RequestParams, default: RecordFormat) -> Result<RecordFormat, QueryError> {
@@ -55,7 +57,7 @@ fn format(params: &RequestParams, default: RecordFormat) -> Result<RecordFormat,
         Some("ndjson") => Ok(RecordFormat::Ndjson),
         Some("csv") => Ok(RecordFormat::Csv(parse_names("columns", params.get("columns").unwrap_or(""))?)),
         Some("text") => Ok(RecordFormat::Text),
-        Some(other) => Err(invalid("format", other, "json, ndjson, csv or text")),
+        Some(other) => Err(QueryError::parameter("format", other, "json, ndjson, csv or text")),
     }
 }
 

@@ -13,6 +13,7 @@ use futures_util::stream::{self, BoxStream};
 use millpond_api::queries::QueryState;
 use millpond_client::http::TAIL_CANCELLED;
 use millpond_core::limits;
+use millpond_core::query::QueryError;
 use millpond_core::query::ast::LogQlExpr;
 use millpond_core::query::plan;
 use millpond_core::query::responses::{LabelEncoding, resumable_tail_frame, tail_frame};
@@ -20,7 +21,7 @@ use millpond_core::query::tenant_label::TENANT_LABEL;
 use millpond_core::time::nanos;
 use tokio::time::timeout;
 
-use super::request::{encoding, invalid, query_text, register, require_tenant_label, scope, time};
+use super::request::{encoding, query_text, register, require_tenant_label, scope, time};
 use super::{search, stale};
 use crate::http::auth::caller_identity;
 use crate::http::common::params::RequestParams;
@@ -114,7 +115,7 @@ fn tail_request(
     };
     let position = |text: &str| {
         let offsets = text.split(',').map(str::parse).collect::<Result<Vec<u64>, _>>();
-        offsets.map_err(|_| invalid("after", text, "the position of a frame"))
+        offsets.map_err(|_| QueryError::parameter("after", text, "the position of a frame"))
     };
     let after = params.get("after").map(position).transpose()?;
     let now = admission.context().request_time();
@@ -124,7 +125,7 @@ fn tail_request(
         && delay > DELAY_MAX.as_secs()
     {
         let expected = format!("at most {} seconds", DELAY_MAX.as_secs());
-        return Err(invalid("delay_for", &delay.to_string(), &expected).into());
+        return Err(QueryError::parameter("delay_for", delay, &expected).into());
     }
     let scope = scope(admission, request)?;
     if params.any_value_contains(TENANT_LABEL) {
