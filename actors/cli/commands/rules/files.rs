@@ -1,9 +1,8 @@
 //! Finds, decodes and validates rule files, and `millpond rules check`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -16,8 +15,7 @@ use millpond_core::rules::spec::{GroupSpec, RuleSpec};
 use super::name_argument;
 use super::text::{escaped, full_name};
 use crate::commands::pluralize;
-
-const STDIN: &str = "-";
+use crate::files::{is_stdin, read_bounded};
 
 #[derive(Args, Debug)]
 pub(super) struct RuleFilesArgs {
@@ -76,7 +74,7 @@ impl RuleFilesArgs {
                 Vec::new()
             });
             for path in paths.iter().filter(|path| seen.insert((*path).clone())) {
-                loader.add(path, read_bytes(path), self.namespace.as_deref());
+                loader.add(path, read_bounded(path, RULE_FILE_BYTES_MAX), self.namespace.as_deref());
             }
         }
         loader
@@ -85,7 +83,7 @@ impl RuleFilesArgs {
 
 impl Loader {
     fn add(&mut self, path: &Path, bytes: io::Result<Vec<u8>>, namespace: Option<&str>) {
-        let is_stdin = path == Path::new(STDIN);
+        let is_stdin = is_stdin(path);
         let name = if is_stdin { "<stdin>".to_owned() } else { path.display().to_string() };
         let stem = path.file_stem().filter(|_| !is_stdin).map(|stem| stem.to_string_lossy().into_owned());
         self.files += 1;
@@ -129,7 +127,7 @@ impl Loader {
 
 /// Returns the files that an argument means. Hidden files of a directory are left out, because editors create them.
 fn expand(argument: &Path) -> Result<Vec<PathBuf>, String> {
-    if argument == Path::new(STDIN) || !argument.is_dir() {
+    if is_stdin(argument) || !argument.is_dir() {
         return Ok(vec![argument.to_owned()]);
     }
     let entries = fs::read_dir(argument).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
@@ -141,15 +139,6 @@ fn expand(argument: &Path) -> Result<Vec<PathBuf>, String> {
     });
     paths.sort();
     if paths.is_empty() { Err("the directory has no .yml or .yaml files".to_owned()) } else { Ok(paths) }
-}
-
-/// Reads at most one byte more than a file may have.
-fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
-    let input: Box<dyn Read> =
-        if path == Path::new(STDIN) { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
-    let mut bytes = Vec::new();
-    input.take(RULE_FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-    Ok(bytes)
 }
 
 /// The line of an error, if it has one, and the reason.

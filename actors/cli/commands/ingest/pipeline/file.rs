@@ -1,7 +1,5 @@
 //! Reads pipeline files, and `millpond pipeline check`.
 
-use std::fs::File;
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -10,6 +8,7 @@ use millpond_core::limits::PIPELINE_BYTES_MAX;
 use millpond_core::pipelines::{Pipeline, PipelineError};
 
 use crate::commands::pluralize;
+use crate::files::{is_stdin, read_bounded};
 use crate::output::escape::escaped;
 
 /// Validate a pipeline file, without a node
@@ -29,10 +28,6 @@ pub(super) struct PipelineFile {
     pub(super) pipeline: Pipeline,
 }
 
-pub(super) fn is_stdin(path: &Path) -> bool {
-    path.as_os_str() == "-"
-}
-
 pub(super) fn display_name(path: &Path) -> String {
     if is_stdin(path) { "<stdin>".to_owned() } else { escaped(&path.display().to_string()) }
 }
@@ -40,19 +35,12 @@ pub(super) fn display_name(path: &Path) -> String {
 impl PipelineFile {
     pub(super) fn read(path: &Path) -> Result<Self> {
         let name = display_name(path);
-        let bytes = read_bounded(path).with_context(|| format!("cannot read {name}"))?;
+        let bytes = read_bounded(path, PIPELINE_BYTES_MAX).with_context(|| format!("cannot read {name}"))?;
         ensure!(bytes.len() <= PIPELINE_BYTES_MAX, "{name}: a pipeline may have at most {PIPELINE_BYTES_MAX} bytes");
         let source = String::from_utf8(bytes).map_err(|_| anyhow!("{name}: a pipeline must be text in UTF-8"))?;
         let invalid = |PipelineError { line, reason }| anyhow!("{name}:{line}: {}", escaped(&reason));
         Ok(Self { pipeline: Pipeline::parse(&source).map_err(invalid)?, source })
     }
-}
-
-fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
-    let input: Box<dyn Read> = if is_stdin(path) { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
-    let mut bytes = Vec::new();
-    input.take(PIPELINE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-    Ok(bytes)
 }
 
 /// Describes a pipeline, as in `2 stages: logql, redact`.

@@ -14,10 +14,11 @@ use millpond_core::protocol::{
 use millpond_core::reader::{LogReader, RecordAtLine};
 use millpond_core::record::{Record, StreamRecords};
 
-use super::file::{display_name, is_stdin};
+use super::file::display_name;
 use crate::commands::ingest::send::default_labels;
 use crate::commands::read::records;
 use crate::commands::{now, selector};
+use crate::files::is_stdin;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Sample {

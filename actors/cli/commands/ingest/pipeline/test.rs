@@ -10,12 +10,13 @@ use clap::{Args, value_parser};
 use millpond_agent::input::ParseOptions;
 
 use super::changes::ChangeReport;
-use super::file::{PipelineFile, is_stdin};
+use super::file::PipelineFile;
 use super::samples::{self, LogFileSamples};
 use crate::cluster::query::QueryClient;
 use crate::commands::read::range::RangeArgs;
 use crate::commands::read::records::{Direction, PageRequest, Pages, RecordFilter};
 use crate::commands::{TenantScopedNodesArgs, label_argument};
+use crate::files::is_stdin;
 
 const STORED_RECORDS_DEFAULT: u64 = 100;
 
