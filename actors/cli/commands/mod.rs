@@ -51,6 +51,16 @@ pub(crate) struct NodesArgs {
     current_node: Arc<AtomicUsize>,
 }
 
+/// The options of a command that lists what a node reports.
+#[derive(Args, Debug)]
+pub(crate) struct ReportArgs {
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Print the node's JSON response
+    #[arg(long)]
+    json: bool,
+}
+
 /// The node file of a node on this host.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NodeFileArgs {

@@ -28,8 +28,13 @@ A feed stores nothing. It has the matching records of every protocol, including 
 Exit codes: 0 success, 1 failure, 2 usage error."#)]
 pub(crate) enum Command {
     Create(CreateArgs),
+    /// List the feeds of the tenants that you may read
     #[command(visible_alias = "ls")]
-    List(ListArgs),
+    #[command(after_help = r#"Examples:
+  millpond feed list --tenant acme
+
+Exit codes: 0 success, 1 failure, 2 usage error."#)]
+    List(catalogue::ObjectArgs),
     Delete(DeleteArgs),
 }
 
@@ -54,17 +59,6 @@ pub(crate) struct CreateArgs {
     /// Change the query if the feed exists
     #[arg(long)]
     replace: bool,
-    #[command(flatten)]
-    common: catalogue::ObjectArgs,
-}
-
-/// List the feeds of the tenants that you may read
-#[derive(ClapArgs, Debug)]
-#[command(after_help = r#"Examples:
-  millpond feed list --tenant acme
-
-Exit codes: 0 success, 1 failure, 2 usage error."#)]
-pub(crate) struct ListArgs {
     #[command(flatten)]
     common: catalogue::ObjectArgs,
 }
@@ -126,9 +120,9 @@ impl StoredChange for FeedChange {
     }
 }
 
-async fn list(args: &ListArgs) -> Result<()> {
-    let list: FeedList = catalogue::read(&args.common.nodes.nodes_with_tenant(), FEEDS_PATH).await?;
-    if args.common.json {
+async fn list(args: &catalogue::ObjectArgs) -> Result<()> {
+    let list: FeedList = catalogue::read(&args.nodes.nodes_with_tenant(), FEEDS_PATH).await?;
+    if args.json {
         return print_json(&list);
     }
     if list.feeds.is_empty() {

@@ -30,24 +30,18 @@ share the offsets.
 
 Exit codes: 0 success, 1 failure, 2 usage error."#)]
 pub(crate) enum Command {
+    /// List the groups of the tenants that you may read, with the lag of each topic
     #[command(visible_alias = "ls")]
-    List(ListArgs),
-    Show(ShowArgs),
-    Delete(DeleteArgs),
-}
-
-/// List the groups of the tenants that you may read, with the lag of each topic
-#[derive(ClapArgs, Debug)]
-#[command(after_help = r#"Examples:
+    #[command(after_help = r#"Examples:
   millpond group list
   millpond group list --json | jq '.groups[] | {name, lag: [.topics[].lag]}'
 
 A lag that cannot be counted within five seconds is shown as unknown. `millpond group show` counts one group for longer.
 
 Exit codes: 0 success, even if a lag is unknown, 1 failure, 2 usage error."#)]
-pub(crate) struct ListArgs {
-    #[command(flatten)]
-    common: catalogue::ObjectArgs,
+    List(catalogue::ObjectArgs),
+    Show(ShowArgs),
+    Delete(DeleteArgs),
 }
 
 /// Show a group's members, and the lag of each partition
@@ -86,7 +80,7 @@ pub(crate) struct DeleteArgs {
 
 pub(crate) async fn run(command: Command) -> Result<ExitCode> {
     match command {
-        Command::List(ListArgs { common }) => report(&common, GROUPS_PATH, print_list).await?,
+        Command::List(common) => report(&common, GROUPS_PATH, print_list).await?,
         Command::Show(ShowArgs { name, common }) => {
             let path = format!("{GROUP_PATH}{}", url_query(&[("name", &name)]));
             report(&common, &path, print_details).await?;

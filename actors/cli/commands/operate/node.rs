@@ -12,7 +12,7 @@ use super::{probes, shrink};
 use crate::cluster::Request;
 use crate::cluster::admin::{ClusterChangeProgress, cluster, describe_move, member, post, print_result, wait};
 use crate::commands::{
-    CredentialsArgs, NodesArgs, REQUEST_TIMEOUT, default_nodes, fetch_json, node_argument, pluralize,
+    CredentialsArgs, NodesArgs, REQUEST_TIMEOUT, ReportArgs, default_nodes, fetch_json, node_argument, pluralize,
 };
 use crate::output::screen::OutputTerminal;
 use crate::output::table::Table;
@@ -34,7 +34,15 @@ That file must list the new node itself and existing members that it can contact
 
 Exit codes: 0 success, 1 failure."#)]
 pub(crate) enum Command {
-    List(NodeListArgs),
+    /// List the nodes, their replica and leader counts, and the replica moves in progress
+    #[command(
+        visible_alias = "ls",
+        after_help = r#"Example:
+  millpond node list --json | jq '.nodes[] | select(.state == "draining")'
+
+A narrow terminal omits the less important columns. Piped output and --json include all of them."#
+    )]
+    List(ReportArgs),
     /// Add a running node that is not yet a member of any cluster
     Add(JoinArgs),
     /// Readmit a member that has lost its data directory
@@ -51,23 +59,6 @@ The ID of a removed node can never be reused."#)]
     Remove(NodeIdArgs),
     Shrink(shrink::Args),
     Check(probes::Args),
-}
-
-/// List the nodes, their replica and leader counts, and the replica moves in progress
-#[derive(ClapArgs, Debug)]
-#[command(
-    visible_alias = "ls",
-    after_help = r#"Example:
-  millpond node list --json | jq '.nodes[] | select(.state == "draining")'
-
-A narrow terminal omits the less important columns. Piped output and --json include all of them."#
-)]
-pub(crate) struct NodeListArgs {
-    #[command(flatten)]
-    nodes: NodesArgs,
-    /// Print the node's JSON response
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(ClapArgs, Debug)]
@@ -147,7 +138,7 @@ pub(crate) async fn run(command: Command) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn list(args: &NodeListArgs) -> Result<()> {
+async fn list(args: &ReportArgs) -> Result<()> {
     let cluster = cluster(&args.nodes).await?;
     if cluster.copies == 0 {
         eprintln!("node {} has not formed or joined a cluster yet; ask another node", cluster.seen_from);

@@ -13,7 +13,7 @@ use millpond_core::config::ConfigDuration;
 use serde_json::json;
 
 use crate::cluster::admin::{post, print_result};
-use crate::commands::{NodesArgs, bytes_argument, fetch_json, human_bytes};
+use crate::commands::{NodesArgs, ReportArgs, bytes_argument, fetch_json, human_bytes};
 use crate::output::table::{Table, or_dash};
 
 const PATH: &str = "/api/v1/tenants";
@@ -31,7 +31,9 @@ Exit codes: 0 success, 1 failure."#
 pub(crate) enum Command {
     Set(SetLimitsArgs),
     Clear(ClearLimitsArgs),
-    List(TenantListArgs),
+    /// List the tenants that have limits
+    #[command(visible_alias = "ls", after_help = "Example:\n  millpond tenant list")]
+    List(ReportArgs),
 }
 
 /// Set a tenant's limits, replacing all of its current limits
@@ -80,17 +82,6 @@ pub(crate) struct ClearLimitsArgs {
     json: bool,
 }
 
-/// List the tenants that have limits
-#[derive(ClapArgs, Debug)]
-#[command(visible_alias = "ls", after_help = "Example:\n  millpond tenant list")]
-pub(crate) struct TenantListArgs {
-    #[command(flatten)]
-    nodes: NodesArgs,
-    /// Print the node's JSON response
-    #[arg(long)]
-    json: bool,
-}
-
 /// Parses `--retention`. Rejects `M` (minutes, easily mistaken for months) and periods under a second, because too short a period hides
 /// records.
 fn retention_argument(text: &str) -> Result<Duration, String> {
@@ -134,7 +125,7 @@ async fn change(nodes: &NodesArgs, tenant: String, limits: Option<TenantLimits>,
     print_result(as_json, &json!({ "tenant": request.tenant, "limits": limits }), &message)
 }
 
-async fn list(args: &TenantListArgs) -> Result<()> {
+async fn list(args: &ReportArgs) -> Result<()> {
     let tenants: BTreeMap<String, TenantLimits> = fetch_json(&args.nodes, PATH).await?;
     if args.json {
         return Ok(say!("{}", serde_json::to_string_pretty(&tenants)?)?);

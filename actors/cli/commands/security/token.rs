@@ -17,7 +17,7 @@ use serde_json::json;
 use super::token_file;
 use crate::cluster::admin::{CHANGE_TIMEOUT, post, print_result};
 use crate::cluster::{Policy, Request};
-use crate::commands::{NodesArgs, fetch_json, now, percent_encode};
+use crate::commands::{NodesArgs, ReportArgs, fetch_json, now, percent_encode};
 use crate::files::{OWNER_ONLY, PendingFile};
 use crate::output::table::Table;
 
@@ -42,7 +42,9 @@ Clients send a token as `Authorization: Bearer TOKEN`, or as the Basic authentic
 Exit codes: 0 success, 1 failure."#)]
 pub(crate) enum Command {
     Create(CreateTokenArgs),
-    List(TokenListArgs),
+    /// List the tokens, without their secrets
+    #[command(visible_alias = "ls", after_help = "Example:\n  millpond token list --json | jq -r '.[].name'")]
+    List(ReportArgs),
     Revoke(RevokeTokenArgs),
 }
 
@@ -78,17 +80,6 @@ pub(crate) struct CreateTokenArgs {
     #[command(flatten)]
     nodes: NodesArgs,
     /// Print the result as JSON
-    #[arg(long)]
-    json: bool,
-}
-
-/// List the tokens, without their secrets
-#[derive(ClapArgs, Debug)]
-#[command(visible_alias = "ls", after_help = "Example:\n  millpond token list --json | jq -r '.[].name'")]
-pub(crate) struct TokenListArgs {
-    #[command(flatten)]
-    nodes: NodesArgs,
-    /// Print the node's JSON response
     #[arg(long)]
     json: bool,
 }
@@ -170,7 +161,7 @@ fn matchers(select: Option<&str>) -> Result<BTreeSet<String>> {
     Ok(select.map(parse_selector).transpose()?.iter().flatten().map(Matcher::to_string).collect())
 }
 
-async fn list(args: &TokenListArgs) -> Result<()> {
+async fn list(args: &ReportArgs) -> Result<()> {
     let tokens: Vec<TokenReport> = fetch_json(&args.nodes, "/api/v1/tokens").await?;
     if args.json {
         return Ok(say!("{}", serde_json::to_string_pretty(&tokens)?)?);
