@@ -1,6 +1,5 @@
 //! Why a node did not serve a request.
 
-use std::fmt;
 use std::time::Duration;
 
 use hyper::StatusCode;
@@ -63,7 +62,8 @@ impl Failure {
 }
 
 /// An error response.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
 pub(crate) struct Refusal {
     pub(crate) response: Box<HttpResponse>,
     pub(crate) code: ErrorCode,
@@ -99,14 +99,6 @@ impl Refusal {
         error.downcast_ref()
     }
 }
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Refusal {}
 
 /// Describes an error in a query that was parsed here, like one from a node.
 pub(crate) fn describe_query_error(error: &QueryError, query: &str) -> String {

@@ -1,7 +1,6 @@
 //! Reads a result from `/api/v1/search` page by page. A cursor is valid on every node, so each page can come from any of them.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use anyhow::{Context as _, Error, Result, anyhow};
 use bytes::Bytes;
@@ -99,17 +98,12 @@ impl PageRequest {
 }
 
 /// The error of a cluster that cannot serve `/api/v1/search` yet. Only the first page fails with it, so nothing has been printed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "search, context and export need nodes of 0.2.0 or later; check the node URL, upgrade the cluster, or use LogQL with \
+     `millpond query`"
+)]
 pub(crate) struct SearchUnsupported;
-
-impl fmt::Display for SearchUnsupported {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(
-            "search, context and export need nodes of 0.2.0 or later; check the node URL, upgrade the cluster, or use LogQL with \
-             `millpond query`",
-        )
-    }
-}
 
 /// A page in the format that was requested.
 pub(crate) struct RawPage {
