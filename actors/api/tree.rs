@@ -26,13 +26,7 @@ pub enum ActorState {
 
 impl fmt::Display for ActorState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Starting => "starting",
-            Self::Running => "running",
-            Self::BackingOff => "backing-off",
-            Self::Down => "down",
-            Self::Stopped => "stopped",
-        })
+        self.serialize(f)
     }
 }
 

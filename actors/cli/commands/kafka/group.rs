@@ -6,9 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Args as ClapArgs, Subcommand};
-use millpond_api::kafka::{
-    DeletedGroup, GROUP_PATH, GROUPS_PATH, GroupList, GroupReport, GroupState, Lag, TopicReport,
-};
+use millpond_api::kafka::{DeletedGroup, GROUP_PATH, GROUPS_PATH, GroupList, GroupReport, Lag, TopicReport};
 
 use crate::cluster::{Request, catalogue};
 use crate::commands::{pluralize, url_query};
@@ -112,15 +110,6 @@ async fn report(args: &catalogue::ObjectArgs, path: &str, print: fn(&[GroupRepor
     Ok(print(&list.groups)?)
 }
 
-fn state_text(state: GroupState) -> &'static str {
-    match state {
-        GroupState::Stable => "stable",
-        GroupState::Rebalancing => "rebalancing",
-        GroupState::Empty => "empty",
-        GroupState::Unknown => "unknown",
-    }
-}
-
 fn lag_text(lag: &Lag) -> String {
     match lag {
         Lag::Counted { messages, expired: false } => messages.to_string(),
@@ -152,7 +141,7 @@ fn print_list(groups: &[GroupReport]) -> io::Result<()> {
     ]);
     for GroupReport { tenant, name, selector, state, member_count, topics, .. } in groups {
         let name = if selector.is_empty() { name.clone() } else { format!("{name} {selector}") };
-        let group = [tenant.clone(), name, state_text(*state).to_owned(), or_dash(*member_count)];
+        let group = [tenant.clone(), name, state.to_string(), or_dash(*member_count)];
         let none = topics.is_empty().then(|| ["-", "-"].map(str::to_owned));
         for topic in topics.iter().map(|topic| [topic.name.clone(), topic_lag_text(topic)]).chain(none) {
             table.push(group.clone().into_iter().chain(topic));
@@ -165,7 +154,7 @@ fn print_details(groups: &[GroupReport]) -> io::Result<()> {
     for (index, group) in groups.iter().enumerate() {
         let GroupReport { tenant, name, selector, state, .. } = group;
         let selector = if selector.is_empty() { String::new() } else { format!(" with the selector {selector}") };
-        let title = escaped(&format!("group {name} of tenant {tenant}{selector}: {}", state_text(*state)));
+        let title = escaped(&format!("group {name} of tenant {tenant}{selector}: {state}"));
         say!("{}{title}", if index > 0 { "\n" } else { "" })?;
         print_members(group)?;
         group.topics.iter().try_for_each(print_partitions)?;

@@ -85,7 +85,7 @@ fn row(query: &RunningQueryReport) -> Vec<String> {
     vec![
         query.id.clone(),
         query.kind.clone(),
-        query.state.as_str().to_owned(),
+        query.state.to_string(),
         format!("{:.1} s", query.seconds),
         or_dash(query.bytes.map(human_bytes)),
         query.tenant.clone().unwrap_or_else(|| "*".to_owned()),

@@ -68,7 +68,7 @@ pub(super) async fn active(args: &AlertsArgs) -> Result<()> {
     data.alerts.sort_by_key(|alert| std::cmp::Reverse(alert.state));
     let row = |alert: &AlertReport| {
         vec![
-            text::state(alert.state).to_owned(),
+            alert.state.to_string(),
             alert.labels.get(ALERT_NAME_LABEL).cloned().unwrap_or_default(),
             text::time(&alert.active_at),
             text::value(&alert.value),

@@ -84,7 +84,7 @@ fn row(group: &GroupReport, rule: &RuleReport) -> Vec<String> {
         group.name.clone(),
         rule.name.clone(),
         text::kind(rule.kind, alerting.is_some_and(|rule| rule.is_match_rule)).to_owned(),
-        alerting.map_or("-", |rule| text::state(rule.state)).to_owned(),
+        alerting.map_or_else(|| "-".to_owned(), |rule| rule.state.to_string()),
         alerting.map_or_else(|| "-".to_owned(), |rule| rule.alerts.len().to_string()),
         match rule.health {
             RuleHealth::Unknown => "unknown".to_owned(),

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use millpond_actors::runtime::timestamp;
-use millpond_api::rules::{AlertState, RuleType};
+use millpond_api::rules::RuleType;
 use millpond_core::rules::LabelMap;
 use millpond_core::rules::rule::ALERT_NAME_LABEL;
 use millpond_core::rules::spec::duration_text;
@@ -23,14 +23,6 @@ pub(super) fn kind(kind: RuleType, is_match_rule: bool) -> &'static str {
         (RuleType::Recording, _) => "recording",
         (RuleType::Alerting, true) => "match",
         (RuleType::Alerting, false) => "metric",
-    }
-}
-
-pub(super) fn state(state: AlertState) -> &'static str {
-    match state {
-        AlertState::Inactive => "inactive",
-        AlertState::Pending => "pending",
-        AlertState::Firing => "firing",
     }
 }
 
