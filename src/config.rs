@@ -631,33 +631,13 @@ impl ClusterSettings {
     }
 
     fn single() -> Self {
-        let local = |port: u16| HostPort(format!("127.0.0.1:{port}"));
-        Self {
-            name: ConfigName("single".to_owned()),
-            shards: limits::SHARDS,
-            replication: 1,
-            routing: ShardRouting::Hash,
-            cookie: ClusterCookie("millpond".to_owned()),
-            rehome_after: ConfigDuration(limits::REHOME_AFTER),
-            rebalance: true,
-            streams_per_tenant: STREAMS_PER_TENANT,
-            retention: RetentionSettings::default(),
-            nodes: vec![ClusterNodeEntry {
-                id: NodeId(1),
-                name: ConfigName("node-1".to_owned()),
-                peer: local(4_100),
-                http: local(limits::HTTP_PORT),
-                zone: None,
-            }],
-            stateful_set: None,
-            backup: None,
-            tier: None,
-            deletes: DeleteSettings::default(),
-            alerts: AlertSettings::default(),
-            ambiguous_durations: Vec::new(),
-            issuers: Vec::new(),
-            certificates: Vec::new(),
-        }
+        let text = format!(
+            r#"name = "single"
+nodes = [{{ id = 1, name = "node-1", peer = "127.0.0.1:4100", http = "127.0.0.1:{}" }}]"#,
+            limits::HTTP_PORT
+        );
+        let settings = ClusterConfigFile::parse(&text, "defaults").and_then(|file| file.resolve("defaults"));
+        settings.expect("the default settings are valid")
     }
 }
 
