@@ -120,13 +120,12 @@ impl BootHandles {
     pub fn new(config: &Config, boot: BootId, clock: Arc<dyn Clock>) -> Self {
         let node = config.node.id;
         let identity = TreeIdentity { node, name: config.node.name.as_str().to_owned(), boot };
-        let now = clock.now();
         let tree = SupervisionTreeHandle::new(identity, clock, config.node.fault_injection);
         let node_state = NodeState::new(node, config.cluster.shards, &tree);
         if config.node.authentication {
             node_state.freshness().require();
         }
-        let links = PeerLinks::new(node, &tree, &peers_of(config), now);
+        let links = PeerLinks::new(node, &tree, &peers_of(config));
         Self { tree, state: node_state, links, build: BuildVersions::default() }
     }
 }

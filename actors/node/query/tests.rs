@@ -115,7 +115,7 @@ impl TestNode {
             env,
             state,
             log_writer: tree.register("log-writer", Some(crate::runtime::supervision::ROOT)),
-            links: PeerLinks::new(NODE, &tree, &[], 0),
+            links: PeerLinks::new(NODE, &tree, &[]),
             memory: MemoryPools::default(),
             metrics: Arc::default(),
             transfers: TransferCoordinator::new(BootId(1), &Config::single().node.limits),

@@ -35,7 +35,7 @@ mod tests {
     #[test]
     fn a_peer_that_never_connected_is_down() {
         let registry = Metrics::default();
-        register(&registry, &PeerLinks::new(NodeId(1), &test_tree(false), &[(NodeId(2), "nowhere:1".to_owned())], 0));
+        register(&registry, &PeerLinks::new(NodeId(1), &test_tree(false), &[(NodeId(2), "nowhere:1".to_owned())]));
         assert_scraped(&registry, &["millpond_link_up{peer=\"2\"} 0"]);
     }
 }

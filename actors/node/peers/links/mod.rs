@@ -95,31 +95,15 @@ pub struct PeerLinkReport {
     /// The address used to connect to the peer.
     pub address: String,
     pub state: PeerState,
-    /// When `state` last changed, in nanoseconds since the Unix epoch.
-    pub since: i64,
     /// The error of the last connection attempt. `None` after a successful one.
     pub connection: Option<String>,
-    /// Identifies the current run of the peer's process, once known. It changes when the peer restarts.
-    pub boot: Option<BootId>,
     /// Bytes of bulk data in flight, counted against the flow control credit.
     pub credit_outstanding: u64,
     /// Outgoing bytes that are waiting for flow control credit or for a flush.
     pub queued_bytes: usize,
-    /// RPCs awaiting a response from the peer.
-    pub calls_waiting: usize,
-    /// The latest heartbeat round-trip time, in microseconds.
-    pub round_trip_micros: Option<u64>,
-    /// Frames sent and received.
-    pub frames: [u64; 2],
-    /// Payload bytes sent and received.
-    pub bytes: [u64; 2],
     /// Raft messages and RPC error responses that were dropped before sending, for example because the queue was full or the peer was
     /// unreachable.
     pub dropped: u64,
-    /// Incoming frames that were rejected.
-    pub rejected: u64,
-    /// Bytes that the peer sent but this node never received.
-    pub lost_bytes: u64,
 }
 
 /// An error from an RPC to another node.
@@ -230,9 +214,9 @@ impl fmt::Debug for PeerLinks {
 }
 
 impl PeerLinks {
-    /// Creates links from `node` to its configured `peers`, before the cluster state is known. `now` is the creation time. No actor runs
+    /// Creates links from `node` to its configured `peers`, before the cluster state is known. No actor runs
     /// until [`LinksActor`] starts.
-    pub fn new(node: NodeId, tree: &SupervisionTreeHandle, peers: &[(NodeId, String)], now: i64) -> Self {
+    pub fn new(node: NodeId, tree: &SupervisionTreeHandle, peers: &[(NodeId, String)]) -> Self {
         assert!(peers.iter().all(|(peer, _)| *peer != node), "a node cannot be its own peer");
         let configured = peers.iter().cloned().collect();
         let (peer_set, unroutable_frames) = (watch::Sender::new(PeerSet::default()), AtomicU64::new(0));
@@ -250,19 +234,19 @@ impl PeerLinks {
                 unroutable_frames,
             }),
         };
-        links.update_peers(&ClusterState::default(), now);
+        links.update_peers(&ClusterState::default());
         links
     }
 
     /// Updates the peer set from the configuration and `cluster`. Removed peers are dropped from the supervision tree, but the supervisor
     /// must stop their actors.
-    fn update_peers(&self, cluster: &ClusterState, now: i64) -> PeerSetChange {
+    fn update_peers(&self, cluster: &ClusterState) -> PeerSetChange {
         let LinksShared { node, tree, configured, discovered: received, peer_set, .. } = &*self.shared;
         let mut named = received.borrow().clone();
         named.extend(configured.iter().map(|(node, address)| (*node, address.clone())));
         let make = |peer, address| {
             let link = tree.register(&format!("peer-link-{peer}"), Some(SUPERVISOR));
-            PeerHandle::new(peer, address, link, now)
+            PeerHandle::new(peer, address, link)
         };
         let config = self.shared.config.get().map(|config| Arc::clone(&config.borrow()));
         let moved = |peer| config.as_ref()?.cluster.peer_address(peer);

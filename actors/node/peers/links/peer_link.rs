@@ -312,22 +312,11 @@ impl PeerLinkActor {
 
     fn publish_report(&self, state: Option<PeerState>) {
         let report = self.link.report();
-        let now = self.arguments.env.clock.now();
         self.arguments.report.send_modify(|shown| {
-            let state = state.unwrap_or_else(|| peer_state(report.state));
-            if shown.state != state {
-                (shown.state, shown.since) = (state, now);
-            }
-            shown.boot = report.incarnation.map(|incarnation| incarnation.boot);
+            shown.state = state.unwrap_or_else(|| peer_state(report.state));
             shown.credit_outstanding = report.outstanding;
             shown.queued_bytes = report.queued;
-            shown.calls_waiting = report.calls;
-            shown.round_trip_micros = report.round_trip.and_then(|trip| u64::try_from(trip.as_micros()).ok());
-            shown.frames = [report.counters.frames_sent, report.counters.frames_received];
-            shown.bytes = [report.counters.bytes_sent, report.counters.bytes_received];
             shown.dropped = report.counters.dropped;
-            shown.rejected = report.counters.rejected;
-            shown.lost_bytes = report.counters.lost_bytes;
         });
     }
 }

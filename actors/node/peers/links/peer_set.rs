@@ -25,23 +25,15 @@ pub(super) struct PeerHandle {
 
 impl PeerHandle {
     /// Creates a peer in the `Connecting` state.
-    pub(super) fn new(node: NodeId, address: String, link: ActorAddress<PeerLinkMessage>, since: i64) -> Self {
+    pub(super) fn new(node: NodeId, address: String, link: ActorAddress<PeerLinkMessage>) -> Self {
         let report = PeerLinkReport {
             node,
             address,
             state: PeerState::Connecting,
-            since,
             connection: None,
-            boot: None,
             credit_outstanding: 0,
             queued_bytes: 0,
-            calls_waiting: 0,
-            round_trip_micros: None,
-            frames: [0; 2],
-            bytes: [0; 2],
             dropped: 0,
-            rejected: 0,
-            lost_bytes: 0,
         };
         Self { link, report: watch::Sender::new(report) }
     }
@@ -151,7 +143,7 @@ mod tests {
         let identity = TreeIdentity { node: NodeId(1), name: "one".to_owned(), boot: millpond_core::id::BootId(1) };
         let tree = SupervisionTreeHandle::new(identity, Arc::new(StubEnv), false);
         let peers: Vec<_> = peers.iter().map(|node| (NodeId(*node), format!("configured:{node}"))).collect();
-        PeerLinks::new(NodeId(1), &tree, &peers, 0)
+        PeerLinks::new(NodeId(1), &tree, &peers)
     }
 
     fn addresses(links: &PeerLinks) -> Vec<String> {
@@ -167,13 +159,13 @@ mod tests {
             apply_and_publish(&node_state, &add_node_command(NodeId(node), &format!("member:{node}")));
         }
         apply_and_publish(&node_state, &ClusterCommand::DrainNode { node: NodeId(4) });
-        assert!(links.update_peers(&node_state.borrow(), 0).any);
+        assert!(links.update_peers(&node_state.borrow()).any);
         assert_eq!(addresses(&links), ["2 at configured:2", "3 at member:3", "4 at member:4"]);
-        assert!(!links.update_peers(&node_state.borrow(), 0).any, "nothing changed");
+        assert!(!links.update_peers(&node_state.borrow()).any, "nothing changed");
         for node in [3, 4] {
             apply_and_publish(&node_state, &ClusterCommand::RemoveNode { node: NodeId(node) });
         }
-        let left = links.update_peers(&node_state.borrow(), 0).removed;
+        let left = links.update_peers(&node_state.borrow()).removed;
         assert_eq!(left, [(NodeId(3), "peer-link-3".into()), (NodeId(4), "peer-link-4".into())]);
         assert_eq!(addresses(&links), ["2 at configured:2"]);
     }
@@ -185,7 +177,7 @@ mod tests {
         links.set_discovered_peers(
             [(2, "roll:2"), (4, "roll:4"), (1, "roll:1")].map(|(n, at)| (NodeId(n), at.to_owned())).into(),
         );
-        assert!(received.has_changed().unwrap() && links.update_peers(&ClusterState::default(), 0).any);
+        assert!(received.has_changed().unwrap() && links.update_peers(&ClusterState::default()).any);
         assert_eq!(addresses(&links), ["2 at configured:2", "4 at roll:4"]);
         received.mark_unchanged();
         links.set_discovered_peers(
@@ -195,7 +187,7 @@ mod tests {
         let node_state = watch::Sender::new(Arc::new(single_node_cluster(NodeId(1))));
         apply_and_publish(&node_state, &add_node_command(NodeId(4), "member:4"));
         apply_and_publish(&node_state, &ClusterCommand::RemoveNode { node: NodeId(4) });
-        links.update_peers(&node_state.borrow(), 0);
+        links.update_peers(&node_state.borrow());
         assert_eq!(addresses(&links), ["2 at configured:2"], "cluster membership takes precedence");
     }
 
@@ -207,10 +199,10 @@ mod tests {
         apply_and_publish(&node_state, &add_node_command(NodeId(2), "member:2"));
         apply_and_publish(&node_state, &add_node_command(NodeId(3), "member:3"));
         apply_and_publish(&node_state, &ClusterCommand::RemoveNode { node: NodeId(2) });
-        links.update_peers(&node_state.borrow(), 0);
+        links.update_peers(&node_state.borrow());
         assert_eq!(addresses(&links), ["3 at member:3"]);
         for old in [&*old, &ClusterState::default()] {
-            assert!(!links.update_peers(old, 0).any);
+            assert!(!links.update_peers(old).any);
         }
         assert_eq!(addresses(&links), ["3 at member:3"]);
     }
@@ -226,7 +218,7 @@ mod tests {
             &node_state,
             &ClusterCommand::AddNode { node, store: DataDirId(9), address: "late".to_owned(), zone: String::new() },
         );
-        links.update_peers(&node_state.borrow(), 0);
+        links.update_peers(&node_state.borrow());
         assert_eq!(links.peers().len(), NODES_MAX - 1);
         assert!(links.watch(node).is_some(), "a member is always a peer");
     }

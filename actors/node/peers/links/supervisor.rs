@@ -95,7 +95,7 @@ impl LinksActor {
     /// Updates the peer set and stops the links to removed peers. Returns true if anything changed.
     fn update_peers(&mut self) -> bool {
         let cluster = Arc::clone(&self.cluster.borrow());
-        let change = self.links.update_peers(&cluster, self.env.clock.now());
+        let change = self.links.update_peers(&cluster);
         for (node, name) in &change.removed {
             tracing::info!(%node, "removed a peer");
             self.children.remove(name, "the node was removed from the cluster");

@@ -236,7 +236,7 @@ async fn start_node(node: u64, peers: &[u64], wire: &Arc<MemoryNetwork>) -> Test
     let identity = TreeIdentity { node: NodeId(node), name: format!("node-{node}"), boot: BootId(5) };
     let tree = SupervisionTreeHandle::new(identity, Arc::new(StubEnv), true);
     let peers: Vec<_> = peers.iter().map(|peer| (NodeId(*peer), format!("nowhere:{peer}"))).collect();
-    let links = PeerLinks::new(NodeId(node), &tree, &peers, 0);
+    let links = PeerLinks::new(NodeId(node), &tree, &peers);
     let nothing = Arc::new(StubEnv);
     let env = Env {
         stores: Arc::new(crate::runtime::host::stores::SystemStores::default()),

@@ -103,7 +103,7 @@ async fn child(config: &str) {
     let clock = Arc::clone(&nothing) as Arc<dyn Clock>;
     let identity = TreeIdentity { node, name: format!("node-{node}"), boot };
     let tree = SupervisionTreeHandle::new(identity, Arc::clone(&clock), true);
-    let links = PeerLinks::new(node, &tree, &peers, 0);
+    let links = PeerLinks::new(node, &tree, &peers);
     let random: Arc<dyn RandomSource> = Arc::new(CounterRandom::default());
     let config = TransportConfig {
         node,

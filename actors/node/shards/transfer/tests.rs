@@ -145,7 +145,7 @@ async fn node(
         group_dirs: GroupDirQueues::default(),
         state,
         log_writer: tree.register("log-writer", Some(ROOT)),
-        links: PeerLinks::new(node, &tree, &[(peer, "nowhere:1".to_owned())], 0),
+        links: PeerLinks::new(node, &tree, &[(peer, "nowhere:1".to_owned())]),
         memory: MemoryPools::default(),
         metrics: Arc::default(),
         compaction_permit: Arc::new(Semaphore::new(1)),
