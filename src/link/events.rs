@@ -114,35 +114,19 @@ pub enum LinkState {
 /// Counters since the link was started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkCounters {
-    pub frames_sent: u64,
     /// Payload bytes sent.
     pub bytes_sent: u64,
-    pub frames_received: u64,
-    /// Payload bytes received.
-    pub bytes_received: u64,
-    /// Frames that were malformed, duplicated, stale, or received before the handshake.
-    pub rejected: u64,
     /// Raft messages and RPC error responses that were dropped before sending.
     pub dropped: u64,
-    /// Bytes that the peer sent but that never arrived.
-    pub lost_bytes: u64,
-    /// The number of incoming messages that were discarded because one of their fragments never arrived.
-    pub torn: u64,
 }
 
 /// A snapshot of a link's state and statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkStatus {
     pub state: LinkState,
-    /// Identifies the current run of the peer's end of the link, if known.
-    pub incarnation: Option<LinkIncarnation>,
     /// Bulk bytes that the peer has not acknowledged. At most `LINK_CREDIT_BYTES`.
     pub outstanding: u64,
     /// Outgoing bytes that are waiting for flow control credit or for a flush.
     pub queued: usize,
-    /// Outgoing calls waiting for a response.
-    pub calls: usize,
-    /// The last measured heartbeat round-trip time.
-    pub round_trip: Option<Duration>,
     pub counters: LinkCounters,
 }

@@ -41,10 +41,6 @@ pub(super) struct LinkReceiveState {
     /// Some frame up to this sequence number was lost: it had not arrived by the second heartbeat sent after it.
     pub(super) missed: u64,
     partials: [Option<PartialMessage>; 2],
-    /// Bytes that the peer sent but that never arrived.
-    pub(super) lost: u64,
-    /// The number of messages that were discarded because one of their fragments never arrived.
-    pub(super) incomplete_messages: u64,
 }
 
 impl LinkReceiveState {
@@ -100,7 +96,6 @@ impl LinkReceiveState {
         for priority in 0..2 {
             let previous_sent = if mutant!(CreditNotReturned) { 0 } else { self.previous_sent[priority] };
             let lost = previous_sent.saturating_sub(self.received[priority]);
-            self.lost += lost;
             self.received[priority] += lost;
         }
         self.heartbeat = sequence;
@@ -124,8 +119,7 @@ impl LinkReceiveState {
         if header.fragment == 0 {
             let mut buffer = Vec::with_capacity(header.length as usize);
             buffer.extend_from_slice(&payload);
-            let replaced = self.partials[stream].replace(PartialMessage { message: header.message, next: 1, buffer });
-            self.incomplete_messages += u64::from(replaced.is_some());
+            self.partials[stream] = Some(PartialMessage { message: header.message, next: 1, buffer });
             return Ok(None);
         }
         let torn = LinkError::MissingFragment { message: header.message };
@@ -133,7 +127,6 @@ impl LinkReceiveState {
             return Err(torn);
         };
         if partial.next != header.fragment {
-            self.incomplete_messages += 1;
             return Err(torn);
         }
         partial.next += 1;
@@ -147,9 +140,7 @@ impl LinkReceiveState {
 
     /// Discards partial messages after their connection has closed.
     pub(super) fn forget_partials(&mut self) {
-        for partial in &mut self.partials {
-            self.incomplete_messages += u64::from(partial.take().is_some());
-        }
+        self.partials = [None, None];
     }
 }
 

@@ -109,7 +109,6 @@ pub struct LinkEndpoint {
     /// The received byte counts that were last reported to the peer, per priority class.
     reported_received: [u64; 2],
     calls: BTreeMap<u64, PendingCall>,
-    round_trip: Option<Duration>,
     /// The send time of the latest heartbeat that the peer has echoed.
     answered: Duration,
     counters: LinkCounters,
@@ -142,7 +141,6 @@ impl LinkEndpoint {
             starved: false,
             reported_received: [0; 2],
             calls: BTreeMap::new(),
-            round_trip: None,
             answered: Duration::ZERO,
             counters: LinkCounters::default(),
         }
@@ -174,7 +172,6 @@ impl LinkEndpoint {
             Event::HelloValidated { incarnation, verdict } => self.on_hello_validated(incarnation, verdict, effects),
             Event::Frame { header, payload } => {
                 if let Err(error) = self.frame(header, payload, effects) {
-                    self.counters.rejected += 1;
                     effects.push(Effect::Rejected(error));
                 }
             }
@@ -218,19 +215,11 @@ impl LinkEndpoint {
 
     #[must_use]
     pub fn report(&self) -> LinkStatus {
-        let mut counters = self.counters;
-        if let Some(peer) = &self.peer {
-            counters.lost_bytes = counters.lost_bytes.saturating_add(peer.incoming.lost);
-            counters.torn += peer.incoming.incomplete_messages;
-        }
         LinkStatus {
             state: self.state.clone(),
-            incarnation: self.peer.as_ref().map(|peer| peer.incarnation),
             outstanding: self.outgoing.outstanding(LinkPriority::Bulk),
             queued: self.outgoing.queued(),
-            calls: self.calls.len(),
-            round_trip: self.round_trip,
-            counters,
+            counters: self.counters,
         }
     }
 
@@ -273,8 +262,6 @@ impl LinkEndpoint {
         }
         peer.incoming.count(header.lane, sent);
         (self.last_received_at, self.silence) = (self.now, Duration::ZERO);
-        self.counters.frames_received += 1;
-        self.counters.bytes_received += payload.len() as u64;
         if header.heard == self.incarnation {
             self.outgoing.acknowledge(header.received)?;
         } else if header.kind != FrameKind::Heartbeat {
@@ -305,10 +292,6 @@ impl LinkEndpoint {
         let is_earlier = known.is_some_and(|known| known > incarnation) && self.state != LinkState::Suspected;
         if incarnation.boot == BootId(0) || is_earlier {
             return Err(LinkError::Stale { incarnation });
-        }
-        if let Some(peer) = self.peer.take() {
-            self.counters.lost_bytes = self.counters.lost_bytes.saturating_add(peer.incoming.lost);
-            self.counters.torn += peer.incoming.incomplete_messages;
         }
         self.peer = Some(PeerSession {
             incarnation,
@@ -352,8 +335,7 @@ impl LinkEndpoint {
                 (false, false) => HandshakeStatus::Refused(heartbeat.refusal),
             };
             let round_trip = micros(now).checked_sub(heartbeat.echo.saturating_add(heartbeat.held));
-            if let (true, Some(elapsed)) = (heartbeat.echo != 0, round_trip) {
-                self.round_trip = Some(Duration::from_micros(elapsed));
+            if heartbeat.echo != 0 && round_trip.is_some() {
                 self.answered = self.answered.max(Duration::from_micros(heartbeat.echo));
             }
         }
@@ -630,7 +612,6 @@ impl LinkEndpoint {
             sent: self.outgoing.sent,
             received: self.reported_received,
         };
-        self.counters.frames_sent += 1;
         self.counters.bytes_sent += frame.payload.len() as u64;
         effects.push(Effect::Send { header: header.encode(), payload: frame.payload });
     }

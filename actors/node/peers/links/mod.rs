@@ -214,8 +214,8 @@ impl fmt::Debug for PeerLinks {
 }
 
 impl PeerLinks {
-    /// Creates links from `node` to its configured `peers`, before the cluster state is known. No actor runs
-    /// until [`LinksActor`] starts.
+    /// Creates links from `node` to its configured `peers`, before the cluster state is known. No actor runs until
+    /// [`LinksActor`] starts.
     pub fn new(node: NodeId, tree: &SupervisionTreeHandle, peers: &[(NodeId, String)]) -> Self {
         assert!(peers.iter().all(|(peer, _)| *peer != node), "a node cannot be its own peer");
         let configured = peers.iter().cloned().collect();
