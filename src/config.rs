@@ -26,7 +26,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::class::ErrorClass;
 use crate::id::NodeId;
 use crate::limits;
 
@@ -107,12 +106,6 @@ pub enum ConfigError {
         security_requirement(key)
     )]
     NotLoopback { file: String, key: &'static str, address: SocketAddr },
-}
-
-impl ConfigError {
-    pub fn class(&self) -> ErrorClass {
-        ErrorClass::Refuse
-    }
 }
 
 /// Describes the settings that a listener needs before it may be reachable from other hosts.

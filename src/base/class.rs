@@ -1,5 +1,5 @@
-//! Error classes, which tell a caller how to react to an error. Every error type has a class, and `actors` maps classes to HTTP statuses
-//! and exit codes in one place. This module does not depend on any specific error.
+//! Error classes, which tell a caller how to react to an error. An error type has one if its callers react in more than one way, and
+//! `actors` maps classes to HTTP statuses and exit codes in one place. This module does not depend on any specific error.
 
 use serde::{Deserialize, Serialize};
 

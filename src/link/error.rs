@@ -3,7 +3,6 @@
 use thiserror::Error;
 
 use super::envelope::{LinkIncarnation, VERSION};
-use crate::class::ErrorClass;
 use crate::id::NodeId;
 use crate::versioned::VersionedDecodeError;
 
@@ -62,27 +61,6 @@ pub enum LinkError {
     /// A frame other than a heartbeat arrived before the peer's handshake was accepted.
     #[error("received a frame other than a heartbeat before this node accepted the peer's handshake")]
     NotAccepted,
-}
-
-impl LinkError {
-    /// Returns the error class. Resending a rejected frame is up to the layer above.
-    #[must_use]
-    pub const fn class(&self) -> ErrorClass {
-        match self {
-            Self::Empty
-            | Self::Decode(_)
-            | Self::UnknownCode { .. }
-            | Self::Misaddressed { .. }
-            | Self::Fragment { .. }
-            | Self::TruncatedBatch { .. }
-            | Self::HeartbeatTooLarge { .. }
-            | Self::InvalidCredit { .. }
-            | Self::Version { .. } => ErrorClass::Refuse,
-            Self::Stale { .. } | Self::Duplicate { .. } | Self::MissingFragment { .. } | Self::NotAccepted => {
-                ErrorClass::Retry
-            }
-        }
-    }
 }
 
 impl From<VersionedDecodeError> for LinkError {

@@ -10,7 +10,6 @@ mod rebalance;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use millpond_base::class::ErrorClass;
 use millpond_base::id::{NodeId, ReplicaId, ShardId, ShardMapEpoch};
 use millpond_base::limits;
 use serde::{Deserialize, Serialize};
@@ -53,16 +52,6 @@ pub enum PlacementError {
      replica ids must not repeat"
     )]
     InvalidId { shard: ShardId, node: NodeId, replica: ReplicaId },
-}
-
-impl PlacementError {
-    pub fn class(&self) -> ErrorClass {
-        match self {
-            Self::ShardCount { .. } | Self::OutOfOrder { .. } | Self::NoReplicas { .. } | Self::InvalidId { .. } => {
-                ErrorClass::Refuse
-            }
-        }
-    }
 }
 
 /// The shards that each node would lead. Every node balances leaders each second, so a step of that search must not scan all shards.

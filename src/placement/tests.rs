@@ -115,5 +115,4 @@ fn invalid_maps_are_rejected() {
     assert_eq!(spoiled(&|map| map.shards[3].replicas.clear()), Err(PlacementError::NoReplicas { shard: ShardId(3) }));
     let twice = |map: &mut ShardMap| map.shards[3].replicas = map.shards[2].replicas.clone();
     assert!(matches!(spoiled(&twice), Err(PlacementError::InvalidId { shard: ShardId(3), .. })));
-    assert_eq!(PlacementError::ShardCount { shards: 0 }.class(), ErrorClass::Refuse);
 }

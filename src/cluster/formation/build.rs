@@ -6,7 +6,6 @@
 
 use std::fmt;
 
-use millpond_base::class::ErrorClass;
 use millpond_base::id::{ClusterVersion, NodeId};
 use millpond_base::limits;
 use serde::{Deserialize, Serialize};
@@ -99,12 +98,6 @@ pub struct IncompatibleBuild {
     pub ours: (String, VersionRange),
     /// The peer's release version and supported range.
     pub theirs: (String, VersionRange),
-}
-
-impl IncompatibleBuild {
-    pub fn class(&self) -> ErrorClass {
-        ErrorClass::Refuse
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! Errors of the handshake and of cluster formation.
 
-use millpond_base::class::ErrorClass;
 use millpond_base::id::{ClusterId, DataDirId, NodeId};
 
 /// The reason for rejecting a peer's handshake message. No other messages are exchanged with a rejected peer.
@@ -36,22 +35,6 @@ pub enum PeerHandshakeError {
         "node {node} claims to be in cluster {cluster}, but that id does not match the founding nodes and data directories it lists"
     )]
     Inconsistent { node: NodeId, cluster: ClusterId },
-}
-
-impl PeerHandshakeError {
-    pub fn class(&self) -> ErrorClass {
-        match self {
-            Self::SameNode { .. }
-            | Self::UnknownNode { .. }
-            | Self::TooLarge { .. }
-            | Self::SettingMismatch { .. }
-            | Self::OtherCluster { .. }
-            | Self::WrongDataDir { .. }
-            | Self::StaleDataDir { .. }
-            | Self::SelfNotMember { .. }
-            | Self::Inconsistent { .. } => ErrorClass::Refuse,
-        }
-    }
 }
 
 /// A fatal formation error. The process reports it and exits.
@@ -121,19 +104,4 @@ pub enum FormationError {
     TwoClusters { one: ClusterId, other: ClusterId },
     #[error("another process has node id {node}; give each node a unique id")]
     SameNode { node: NodeId },
-}
-
-impl FormationError {
-    pub fn class(&self) -> ErrorClass {
-        match self {
-            Self::OtherNode { .. }
-            | Self::InconsistentIdentity { .. }
-            | Self::DataDirNotRegistered { .. }
-            | Self::StaleDataDir { .. }
-            | Self::DuplicateProcess { .. }
-            | Self::SettingMismatch { .. }
-            | Self::TwoClusters { .. }
-            | Self::SameNode { .. } => ErrorClass::Fatal,
-        }
-    }
 }

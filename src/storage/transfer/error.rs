@@ -1,6 +1,5 @@
 //! Errors in transfer messages from another node.
 
-use millpond_base::class::ErrorClass;
 use millpond_base::versioned::VersionedDecodeError;
 use thiserror::Error;
 
@@ -24,16 +23,6 @@ pub enum TransferError {
     /// A block does not match its checksum.
     #[error("a block of data was corrupted while being copied from another replica")]
     DamagedBlock,
-}
-
-impl TransferError {
-    /// Returns the error class. Retrying the same source does not help, but another source may.
-    #[must_use]
-    pub const fn class(&self) -> ErrorClass {
-        match self {
-            Self::Version { .. } | Self::Decode(_) | Self::Manifest(_) | Self::DamagedBlock => ErrorClass::Refuse,
-        }
-    }
 }
 
 impl From<VersionedDecodeError> for TransferError {
