@@ -27,13 +27,13 @@ use millpond_api::restore::{RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, 
 use millpond_core::backup::{BackupAccess, RestoreOrigin, RestoreProgress, TenantLimitsRestorePlan};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::ClusterId;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 
 pub(crate) use self::deletes::LaterDeletes;
 use self::deletes::Requests;
 pub(super) use self::retention::check_same_retention;
 use super::backup::{KeyFileArgs, select_manifest, store_argument};
-use crate::cluster::{ClusterClient, Request};
+use crate::cluster::ClusterClient;
 use crate::commands::{CredentialsArgs, NodesArgs, fetch_json, node_argument, now};
 use crate::output::escape::escaped;
 
@@ -133,20 +133,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let mut progress = match target.saved_progress(&store).await? {
         Some(saved) => resume(saved, cluster)?,
         None => {
-            let shards = target.client.json::<Vec<IgnoredAny>>(&Request::get("/api/v1/shards")).await?.len();
-            let origin = target.history().await?.map(|_| RestoreOrigin::new(&manifest, args.from.to_string()));
-            let keeps_partitions = origin.is_some() && shards == manifest.shards.len();
-            let new = RestoreProgress::new(&manifest.id, cluster, now());
-            let new = RestoreProgress { origin, keeps_partitions, deletes: ids.clone(), ..new };
-            target.check_alone(&store, &new, args.merge).await?;
-            if target.has_records(u32::try_from(shards)?).await? {
-                check_merge(
-                    args.merge,
-                    !args.other_retention && report.retention.is_some_and(|it| it.bytes.is_some()),
-                )?;
-                target.check_unrelated(&store, &new).await?;
-            }
-            new
+            let drops_by_size = !args.other_retention && report.retention.is_some_and(|it| it.bytes.is_some());
+            let origin = RestoreOrigin::new(&manifest, args.from.to_string());
+            RestoreProgress { deletes: ids.clone(), ..target.begin(&store, origin, args.merge, drops_by_size).await? }
         }
     };
     if !progress.finished {
@@ -255,20 +244,6 @@ fn resume(saved: RestoreProgress, cluster: ClusterId) -> Result<RestoreProgress>
         eprintln!("resuming an earlier restore");
     }
     Ok(saved)
-}
-
-/// Fails unless the user wants to restore into a cluster that has records.
-fn check_merge(merge: bool, drops_by_size: bool) -> Result<()> {
-    ensure!(
-        merge,
-        "the cluster already has records: restore into an empty cluster, or pass --merge if senders already write to it"
-    );
-    ensure!(
-        !drops_by_size,
-        "`retention.bytes` drops records in the order in which they were stored, so the cluster's own would go before the backup's older \
-         ones: restore into an empty cluster, or accept that with --other-retention"
-    );
-    Ok(())
 }
 
 /// Says what is left of a restore whose records are all stored.

@@ -8,12 +8,14 @@ use hyper::{Method, StatusCode};
 use millpond_actors::backup::store::BackupStore;
 use millpond_api::restore::RESTORE_PROGRESS_PATH;
 use millpond_core::access::AUDIT_TENANT;
-use millpond_core::backup::{Lineage, RestoreHistory, RestoreProgress};
+use millpond_core::backup::{Lineage, RestoreHistory, RestoreOrigin, RestoreProgress};
 use millpond_core::id::ClusterId;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::{RestoreTarget, refusal};
+use crate::cluster::Request;
+use crate::commands::now;
 
 /// Page size for checking that the cluster is empty. Small, because records can be large.
 const PAGE_RECORDS: usize = 100;
@@ -58,6 +60,35 @@ impl RestoreTarget {
             .map(drop)
     }
 
+    /// Returns the progress of a new restore, unless the cluster's records or its other restores forbid one.
+    pub(super) async fn begin(
+        &self,
+        store: &BackupStore,
+        origin: RestoreOrigin,
+        merge: bool,
+        drops_by_size: bool,
+    ) -> Result<RestoreProgress> {
+        let shards = self.client.json::<Vec<IgnoredAny>>(&Request::get("/api/v1/shards")).await?.len();
+        let origin = self.history().await?.map(|_| origin);
+        let keeps_partitions = origin.as_ref().is_some_and(|origin| origin.ends.len() == shards);
+        let new =
+            RestoreProgress { origin, keeps_partitions, ..RestoreProgress::new(&self.backup, self.cluster, now()) };
+        self.check_alone(store, &new, merge).await?;
+        if self.has_records(u32::try_from(shards)?).await? {
+            ensure!(
+                merge,
+                "the cluster already has records: restore into an empty cluster, or pass --merge if senders already write to it"
+            );
+            ensure!(
+                !drops_by_size,
+                "`retention.bytes` drops records in the order in which they were stored, so the cluster's own would go before the backup's \
+                 older ones: restore into an empty cluster, or accept that with --other-retention"
+            );
+            self.check_unrelated(store, &new).await?;
+        }
+        Ok(new)
+    }
+
     /// Fails if the restore of a related backup has ever begun here: even one that has stored nothing may still be running. An unfinished
     /// restore of an unrelated one has left its limits and pipelines, and is accepted only in a `merge`.
     pub(super) async fn check_alone(&self, store: &BackupStore, own: &RestoreProgress, merge: bool) -> Result<()> {
@@ -80,7 +111,7 @@ impl RestoreTarget {
     }
 
     /// Returns true if a shard's leader has records, other than the audit log that a secured cluster writes on its own.
-    pub(super) async fn has_records(&self, shards: u32) -> Result<bool> {
+    async fn has_records(&self, shards: u32) -> Result<bool> {
         #[derive(Deserialize)]
         struct RecordTenantsPage {
             next: u64,
@@ -117,7 +148,7 @@ impl RestoreTarget {
     }
 
     /// Fails unless the backup can be added to the cluster's records without repeating any.
-    pub(super) async fn check_unrelated(&self, store: &BackupStore, new: &RestoreProgress) -> Result<()> {
+    async fn check_unrelated(&self, store: &BackupStore, new: &RestoreProgress) -> Result<()> {
         let history = self.history().await?.context("--merge needs a cluster after `millpond upgrade finish`")?;
         let lineage = store.lineage().await?;
         ensure!(
