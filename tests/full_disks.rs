@@ -115,7 +115,7 @@ async fn writes_stop_only_without_a_majority_with_room_and_retention_frees_even_
     world.cluster.set_cluster_settings("[retention]\nage = \"1d\"\n").unwrap();
     world.run(&["config", "reload", "--all", "--node", &world.url(1)]).await;
     wait_for_segments(&disks[..2], |bytes| bytes < 12 << 20).await;
-    world.run(&["store", "expire", "--node", &world.url(1)]).await;
+    world.run(&["store", "expire", "-y", "--node", &world.url(1)]).await;
     wait_for_segments(&disks, |bytes| (1..4 << 20).contains(&bytes)).await;
     world.store(2, RECENT, &["again".to_owned()]).await;
     assert_eq!(world.query(3, RECENT).await, ["forwarded", "again"]);

@@ -78,7 +78,7 @@ async fn reloaded_limits_apply_at_once_and_a_shorter_retention_only_hides_until_
 
     world.cluster.set_cluster_settings(short).unwrap();
     assert_eq!(reload(&world).await.0, 0);
-    world.run(&["store", "expire", "--node", &world.url(1)]).await;
+    world.run(&["store", "expire", "-y", "--node", &world.url(1)]).await;
     wait_for_segments(0).await;
     assert_eq!(world.query(1, OLD).await, Vec::<String>::new());
 }

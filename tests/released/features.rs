@@ -25,9 +25,14 @@ const DELETE: &str = "59bd34a5c3fc2e0d";
 /// Shortly before the grace period of the delete request ends, in nanoseconds since the Unix epoch. No longer one can be configured.
 const CANCEL_UNTIL: i64 = 1_806_105_600_000_000_000;
 
-async fn start() -> (TestCluster, KafkaListener) {
+fn prepare() -> TestCluster {
     let mut world = prepare_node(&repository().join("tests/released/9c04e4d/features.tar.zst"));
     world.cluster.node(1).wrapper = vec!["env".into(), "-C".into(), world.dir.path().into()];
+    world
+}
+
+async fn start() -> (TestCluster, KafkaListener) {
+    let mut world = prepare();
     let listener = world.add_kafka_listener(1);
     world.start_node(1).await;
     (world, listener)
@@ -72,35 +77,32 @@ async fn everything_that_the_release_stored_is_served_before_and_after_the_upgra
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stricter_retention_waits_before_and_after_the_upgrade_is_finished() {
-    for is_finished in [false, true] {
-        let (mut world, _listener) = start().await;
-        let (file, node) = (world.dir.path().join("cluster.toml"), world.url(1));
-        let (settings, lines) = (fs::read_to_string(&file).unwrap(), world.sorted_lines(STREAM).await);
-        if is_finished {
-            world.run(&["upgrade", "finish", "--node", &node]).await;
-        } else {
-            wait_until("the limits are recorded", WAIT_TIMEOUT, async || {
-                let mut stored = files(&world.cluster.nodes[0].data, "").into_iter().flat_map(fs::read);
-                stored.any(|bytes| bytes.windows(8).any(|it| it == b"in_force")).then_some(()).ok_or_else(String::new)
-            })
-            .await;
-        }
-        fs::write(&file, format!("retention.age = '6M'\n{settings}")).unwrap();
-        let reloaded = format!("{:?}", world.command(&["config", "reload", "--node", &node]).await);
-        assert!(reloaded.contains("undo the change before then"), "{reloaded}");
-        world.cluster.node(1).kill().unwrap();
-        fs::write(&file, settings).unwrap();
-        world.start_node(1).await;
-        assert_eq!(world.sorted_lines(STREAM).await, lines);
-    }
+async fn a_stricter_retention_waits_from_the_first_start_of_the_new_build() {
+    let mut world = prepare();
+    let (file, node) = (world.dir.path().join("cluster.toml"), world.url(1));
+    let settings = fs::read_to_string(&file).unwrap();
+    fs::write(&file, format!("retention.age = '6M'\n{settings}")).unwrap();
+    world.start_node(1).await;
+    let wait_for_warning = async || {
+        wait_until("the limit waits", WAIT_TIMEOUT, async || {
+            let doctor = format!("{:?}", world.command(&["doctor", "--node", &node]).await);
+            if doctor.contains("undo the change before then") { Ok(()) } else { Err(doctor) }
+        })
+        .await;
+    };
+    wait_for_warning().await;
+    assert!(world.run_failing(&["store", "expire", "-y", "--node", &node]).await.contains("upgrade finish"));
+    world.run(&["upgrade", "finish", "--node", &node]).await;
+    wait_for_warning().await;
+    fs::write(&file, settings).unwrap();
+    world.run(&["config", "reload", "--node", &node]).await;
+    assert_eq!(world.sorted_lines(STREAM).await, ["local [REDACTED]", "tiered kept", "unsealed kept"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_uploaded_to_a_tier_that_is_unmounted_before_the_upgrade_is_finished() {
-    let (mut world, _listener) = start().await;
+    let mut world = prepare();
     let [tier, away] = ["tier", "away"].map(|name| world.dir.path().join(name));
-    world.cluster.node(1).kill().unwrap();
     for (file, old, new) in
         [("cluster.toml", "3650d", "1s"), ("node-1.toml", "[limits]", "[limits]\nhead_age_max = '1s'")]
     {

@@ -78,9 +78,13 @@ impl NodeContext {
         }
     }
 
-    /// Returns the limits by which a full disk may drop segments, and those in force. A restore stops instead, and can be resumed.
+    /// Returns the limits by which a full disk may drop segments, and those in force. Writes stop instead while the nodes disagree, and
+    /// so does a restore, which can be resumed.
     pub fn retention_limits(&self) -> (RetentionLimits, RetentionLimits) {
         let (wanted, in_force) = (self.config().cluster.retention.limits(), self.retention_in_force());
+        if wanted != in_force && self.nodes_with_other_retention().is_some() {
+            return (in_force, in_force);
+        }
         let is_restoring = || self.unfinished_restores().any(|restore| restore.is_fresh(self.now()));
         let bytes = if wanted.bytes != in_force.bytes && is_restoring() { in_force.bytes } else { wanted.bytes };
         (RetentionLimits { bytes, ..wanted }, in_force)
@@ -116,15 +120,14 @@ impl NodeContext {
             .flatten()
     }
 
-    /// Describes the restores that can still be resumed. Until they end, the size limit waits and queries lack records.
+    /// Describes the unfinished restores. One that was abandoned is forgotten when its backup may be.
     pub fn restore_warnings(&self) -> impl Iterator<Item = ConfigProblem> {
-        self.unfinished_restores().filter(|restore| restore.is_fresh(self.now())).map(
-            |RestoreProgress { backup, .. }| {
-                let problem =
-                    format!("the restore of backup {backup} is unfinished, so some of its records are missing");
-                warning(problem, format!("Unless it is running, resume it with `millpond restore --backup {backup}`."))
-            },
-        )
+        let since = self.now().saturating_sub(nanos(limits::BACKUP_SAFETY));
+        let describe = |RestoreProgress { backup, .. }| {
+            let problem = format!("the restore of backup {backup} is unfinished, so some of its records are missing");
+            warning(problem, format!("Unless it is running, resume it with `millpond restore --backup {backup}`."))
+        };
+        self.unfinished_restores().filter(move |restore| restore.updated > since).map(describe)
     }
 
     /// Gives an upper bound, because the exact number would take a scan of the segments.
@@ -183,12 +186,11 @@ impl NodeContext {
             Some(nodes) => (format!("after a wait that begins once {nodes} and this node agree"), "reload every node"),
             None => {
                 let at = self.end_of_wait(accepted.pending_since(wanted).unwrap_or(now));
-                (format!("at {at}"), "run `millpond store expire`")
+                (format!("at {at}, or sooner if full disks stop writes"), "run `millpond store expire`")
             }
         };
         let problem = format!(
-            "the stricter retention removes {expired} of the {all} sealed records in this node's shards {when}, or \
-             sooner if full disks stop writes"
+            "the stricter retention removes {expired} of the {all} sealed records in this node's shards {when}"
         );
         let action =
             format!("To keep them, raise the limit or undo the change before then. To remove them sooner, {action}.");
@@ -208,6 +210,7 @@ mod tests {
     use millpond_core::id::{ClusterId, RaftIndex};
 
     use super::*;
+    use crate::context::state::NodeAnnouncement;
     use crate::peers::links::tests::formed_cluster;
     use crate::shards::transfer::tests::pair_of;
 
@@ -224,6 +227,22 @@ mod tests {
             cluster.apply(RaftIndex(index), &ClusterCommand::create_object("backup", &progress).encode()).unwrap();
             context.state.cluster().publish(Arc::new(cluster));
             assert_eq!(context.retention_limits().0.bytes, wanted);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_disk_frees_nothing_by_a_limit_that_another_node_lacks() {
+        let ((node, _peer), age) = (pair_of(|_| Vec::new()).await, Duration::from_secs(360));
+        let context = &node.context;
+        let mut cluster = formed_cluster(&[NodeId(1), NodeId(2)]);
+        cluster.apply(RaftIndex(2), &ClusterCommand::RaiseLevel { level: ClusterVersion::RECOVERY }.encode()).unwrap();
+        context.state.cluster().publish(Arc::new(cluster));
+        let before = context.retention_fingerprint();
+        context.config.send_modify(|config| Arc::make_mut(config).cluster.retention.age = Some(ConfigDuration(age)));
+        for (theirs, wanted) in [(before, None), (context.retention_fingerprint(), Some(age))] {
+            let announcement = NodeAnnouncement { retention: Some(theirs), ..NodeAnnouncement::new(true, 0, []) };
+            context.state.record_announcement(NodeId(2), &announcement);
+            assert_eq!(context.retention_limits().0.age, wanted);
         }
     }
 

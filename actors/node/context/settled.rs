@@ -182,13 +182,14 @@ impl Settings<'_> {
         if self.cluster.version() < ClusterVersion::TIERING {
             return Ok(None);
         }
-        // An older build ignores the record. While it leads, nobody watches the clock, and any node may have to make the first record.
+        // An older build ignores the record. It may lead, so any node makes the record and ends its wait, and none watches the clock.
         let is_upgraded = self.cluster.version() >= ClusterVersion::RECOVERY;
         let watched = |next: AcceptedRetention| AcceptedRetention { clock: next.clock.filter(|_| is_upgraded), ..next };
         let (wanted, now, delay) = (self.config.cluster.retention.limits(), self.context.now(), self.delay);
         let Some(recorded) = self.cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME)? else {
-            // The cluster is new, or these limits were in force before its upgrade.
-            let first = watched(AcceptedRetention::at_once(wanted).advance(wanted, now, delay));
+            // The limits of the older build are unknown, and the file may have been edited for the upgrade.
+            let in_force = if is_upgraded { wanted } else { RetentionLimits::default() };
+            let first = watched(AcceptedRetention::at_once(in_force).advance(wanted, now, delay));
             let command = ClusterCommand::create_object(AcceptedRetention::NAME, &first);
             return Ok((recorder != Recorder::Follower || !is_upgraded).then_some(command));
         };
@@ -196,6 +197,9 @@ impl Settings<'_> {
         let next = watched(match recorder {
             Recorder::Leader => last.advance(wanted, now, delay),
             Recorder::Operator => last.advance(wanted, now, Duration::ZERO),
+            Recorder::Follower if !is_upgraded && last.pending_since(wanted).is_some() => {
+                last.advance(wanted, now, delay)
+            }
             Recorder::Follower => last.hold_back(wanted, self.restart_time()),
         });
         if let Some(jump) = next.pending_jump().filter(|_| last.pending_jump().is_none()) {

@@ -78,8 +78,7 @@ impl HandshakeState {
         let (usage, health) = if has_access { (usage, announced.health.as_ref()) } else { (&none, None) };
         rmp_serde::encode::write(&mut bytes, usage).expect("serializing plain data cannot fail");
         rmp_serde::encode::write_named(&mut bytes, &health).expect("serializing plain data cannot fail");
-        let retention = announced.retention.filter(|_| cluster_version >= ClusterVersion::RECOVERY);
-        let rest = (retention, &self.formation.generations().earlier);
+        let rest = (announced.retention, &self.formation.generations().earlier);
         rmp_serde::encode::write(&mut bytes, &rest).expect("serializing plain data cannot fail");
         bytes.into()
     }
