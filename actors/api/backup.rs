@@ -30,7 +30,7 @@ pub struct AdoptRequest {
     /// Required if the store has requests that the cluster does not know.
     #[serde(default)]
     pub later_deletes: Option<LaterDeletes>,
-    /// Required if the store has records that the cluster lacks.
+    /// Required if the store is empty, or has records that the cluster lacks.
     #[serde(default)]
     pub accept_data_loss: bool,
 }

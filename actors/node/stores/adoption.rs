@@ -19,7 +19,7 @@ use crate::backup::{peer, rollback};
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::fence_all;
 use crate::runtime::env::store::ObjectStore;
-use crate::stores::ownership::{Ownership, OwnershipError};
+use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError};
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, TierDirectory};
 
@@ -31,6 +31,18 @@ fn check_loss(records: u64, request: &AdoptRequest) -> Outcome {
     Err(Refused(format!(
         "{} has up to {records} records that this cluster lacks, and they would be removed. To keep them, make a new cluster with \
          `millpond store attach`. To give them up, pass --accept-data-loss",
+        request.url
+    )))
+}
+
+/// Fails for an empty store, unless that is accepted. Whatever else the cluster has refused it for, it may be a mount point.
+fn check_mounted(is_empty: bool, request: &AdoptRequest) -> Outcome {
+    if !is_empty || request.accept_data_loss {
+        return Ok(());
+    }
+    Err(Refused(format!(
+        "{} lacks all that was stored there, so it may be the wrong one. Mount the right one. If it was emptied for good, pass \
+         --accept-data-loss",
         request.url
     )))
 }
@@ -71,6 +83,10 @@ impl StorageHandle {
 
     async fn adopt_tier(&self, cluster: &ClusterState, request: &AdoptRequest) -> Outcome {
         let (store, directory) = (self.context.tier.store().await?, self.directory()?);
+        let is_empty =
+            !store.has_any(directory.id.to_string()).await? && !store.has_any(MARKERS_DIR.to_owned()).await?;
+        let is_used = self.context.tier.recorded_url().is_some();
+        check_mounted(is_used && (is_empty || self.has_lost_every_object().await?), request)?;
         if let Some(other) = described::<ClusterDescription>(&*store, directory.id, ShardId::METADATA).await? {
             check_loss(self.unlisted_records(&*store, directory.id, other.shards).await?, request)?;
             if let Some(attached) = cluster.catalogue().recoveries()?.pop().filter(|_| directory.is_read_only) {
@@ -90,7 +106,7 @@ impl StorageHandle {
                 self.change(locations::record_origin(&self.context, cluster, url)?).await?;
             }
         }
-        Ownership::of_tier(&self.context).adopt().await?;
+        Ownership::of_tier(&self.context).adopt(Some(&*store)).await?;
         self.set_directory(TierDirectory { is_read_only: false, ..directory }).await
     }
 
@@ -149,7 +165,7 @@ impl StorageHandle {
         }
         self.take_over(cluster, open, request).await?;
         let ownership = Ownership::of_former_tier(&self.context, url, directory);
-        ownership.adopt().await?;
+        ownership.adopt(Some(&*store)).await?;
         self.current_cluster().await?;
         ownership.claim(&*store).await?;
         self.change(former.replace(&FormerTier { adopted_at: Some(self.now()), ..former.value.clone() })).await
@@ -201,6 +217,8 @@ impl StorageHandle {
                 "node {node} backs up to {url}, and this node sees no backup there; ask that node"
             )));
         }
+        let is_empty = if let Some(store) = &store { store.is_unused().await? } else { true };
+        check_mounted(is_empty, request)?;
         locations::adopt(&self.context, url, store.as_ref(), has_backups).await?;
         Ok(newest)
     }

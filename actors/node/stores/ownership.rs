@@ -214,7 +214,7 @@ impl<'a> Ownership<'a> {
                 }
                 continue;
             }
-            claim.adopt().await?;
+            claim.adopt(Some(store)).await?;
             self.context.current_cluster().await?;
             if let Err(error) = claim.claim(store).await {
                 return claim.revoke().await.and(Err(error));
@@ -223,13 +223,17 @@ impl<'a> Ownership<'a> {
         Ok(())
     }
 
+    async fn markers(&self, store: &dyn ObjectStore) -> Result<Vec<Marker>, StoreError> {
+        let names = store.list(format!("{MARKERS_DIR}/{}", self.name)).await?;
+        Ok(names.iter().filter_map(|name| Marker::parse(name)).collect())
+    }
+
     async fn inspect(
         &self,
         store: &dyn ObjectStore,
     ) -> Result<(Option<Versioned<StoreClaim>>, Vec<Marker>), OwnershipError> {
         let (before, config) = (self.known_claim()?, self.context.config());
-        let names = store.list(format!("{MARKERS_DIR}/{}", self.name)).await?;
-        let markers: Vec<Marker> = names.iter().filter_map(|name| Marker::parse(name)).collect();
+        let markers = self.markers(store).await?;
         let check = |after: &Option<Versioned<StoreClaim>>| {
             let claims = [&before, after].map(|claim| claim.as_ref().map(|claim| &claim.value));
             StoreClaim::check(claims, config.cluster.name.as_str(), &markers)
@@ -299,10 +303,15 @@ impl<'a> Ownership<'a> {
     }
 
     /// Makes whatever is at the URL this cluster's store. The next claim marks it.
-    pub async fn adopt(&self) -> Result<(), OwnershipError> {
-        let (old, config, env) = (self.current_claim().await?, self.context.config(), &self.context.env);
-        let (name, now) = (config.cluster.name.as_str(), self.context.now());
-        let new = StoreClaim::adopted(old.as_ref().map(|old| &old.value), name, now, env.random.next_u64());
+    pub async fn adopt(&self, store: Option<&dyn ObjectStore>) -> Result<(), OwnershipError> {
+        let (old, config, mut now) = (self.current_claim().await?, self.context.config(), self.context.now());
+        // A clock that was ahead may have dated the last adoption, whose cluster may still be counting.
+        if let Some(store) = store {
+            let after = |marker: Marker| i64::try_from(marker.sequence.saturating_add(1 << 32)).unwrap_or(i64::MAX);
+            now = self.markers(store).await?.into_iter().map(after).fold(now, i64::max);
+        }
+        let (name, nonce) = (config.cluster.name.as_str(), self.context.env.random.next_u64());
+        let new = StoreClaim::adopted(old.as_ref().map(|old| &old.value), name, now, nonce);
         self.replace(old.as_ref(), &new).await
     }
 

@@ -35,7 +35,7 @@ async fn check_copied(
     listed: Option<&BTreeSet<String>>,
 ) -> Outcome {
     let complete = |objects: Vec<(String, u64)>| -> BTreeMap<_, _> {
-        objects.into_iter().filter(|(name, _)| !name.contains('#')).collect()
+        objects.into_iter().filter(|(name, _)| !name.contains('#') && !name.ends_with('/')).collect()
     };
     let objects = complete(original.list_sizes(dir.to_owned()).await?);
     let copied = complete(copy.list_sizes(dir.to_owned()).await?);
@@ -187,8 +187,9 @@ impl StorageHandle {
         self.change(location.remove()).await
     }
 
-    /// Uses a copy of the tier or of a backup store instead of the original, which is not changed.
-    pub async fn move_store(&self, from: &BackupStoreUrl, to: &BackupStoreUrl) -> Outcome {
+    /// Uses a copy of the tier or of a backup store instead of the original, which is not changed. Returns false if there was no original to
+    /// compare it with.
+    pub async fn move_store(&self, from: &BackupStoreUrl, to: &BackupStoreUrl) -> Outcome<bool> {
         let (context, cluster) = (&self.context, self.current_cluster().await?);
         if from.is(to.as_str()) {
             return Err(Refused("the two URLs are the same".to_owned()));
@@ -205,9 +206,11 @@ impl StorageHandle {
         .await?;
         let (copy, advice) = (context.env.stores.open(to.to_string(), false).await?, "copy everything again");
         self.check_complete(&*copy, to.as_str(), advice).await?;
+        let mut is_compared = false;
         if let Ok(original) = context.tier.store().await
             && self.check_copy(&*original, (&*copy, to)).await?
         {
+            is_compared = original.has_any(self.directory()?.id.to_string()).await?;
             for shard in (0..context.state.shards().count()).map(ShardId) {
                 let listed = peer::shard_tier(context, shard).await.map_err(Unavailable)?.bundles;
                 let dirs: BTreeSet<String> = listed.iter().map(TierEntry::dir).collect();
@@ -237,10 +240,10 @@ impl StorageHandle {
         // A tier that moves back was a former one.
         self.change(FormerTier::get(cluster.catalogue(), &new?)?.map(|former| former.remove())).await?;
         self.change(FormerTier::at(old?).record(cluster.catalogue())).await?;
-        self.change(location.replace(&TierLocation { url: to.to_string() })).await
+        self.change(location.replace(&TierLocation { url: to.to_string() })).await.map(|()| is_compared)
     }
 
-    async fn move_backups(&self, cluster: &ClusterState, from: &BackupStoreUrl, to: &BackupStoreUrl) -> Outcome {
+    async fn move_backups(&self, cluster: &ClusterState, from: &BackupStoreUrl, to: &BackupStoreUrl) -> Outcome<bool> {
         let Some(from) = &locations::known_urls(cluster)?.into_iter().find(|known| from.is(known.as_str())) else {
             return Err(Refused(format!(
                 "the cluster does not use {from}; check its spelling, or whether it has already moved"
@@ -254,13 +257,16 @@ impl StorageHandle {
         if copy.is_unused().await? || !locations::is_current_copy(&self.context, from, &copy).await? {
             return Err(Refused(format!("{to} lacks the latest changes to {from}; copy everything again")));
         }
+        let mut is_compared = false;
         if let Ok(original) = locations::open_store(&self.context, from.clone(), false).await
             && self.check_copy(original.markers(), (copy.markers(), to)).await?
         {
+            is_compared = !original.is_unused().await?;
             for dir in RESTORED_DIRS {
                 check_copied(original.markers(), (copy.markers(), to), dir, None).await?;
             }
         }
-        Ok(locations::replace(&self.context, from, (&copy, to)).await?)
+        locations::replace(&self.context, from, (&copy, to)).await?;
+        Ok(is_compared)
     }
 }

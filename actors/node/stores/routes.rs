@@ -96,8 +96,8 @@ async fn detach(storage: StorageHandle, request: Request) -> Result<Response, Re
 async fn move_store(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
     let MoveStoreRequest { from, to } = body_of(&storage.context, request).await?;
     let (from, to) = (store_url(from)?, store_url(to)?);
-    storage.move_store(&from, &to).await?;
-    Ok(done(format!("moved the store {from} to {to}")))
+    let moved = serde_json::json!({ "done": true, "compared": storage.move_store(&from, &to).await? });
+    Ok(audited(&moved, format!("moved the store {from} to {to}")))
 }
 
 async fn tier(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
@@ -131,6 +131,8 @@ async fn tier(storage: StorageHandle, request: Request) -> Result<Response, Requ
 }
 
 async fn expire(storage: StorageHandle, _: Request) -> Result<Response, RequestError> {
+    // Until then, a node of an older build may have other settings without saying so.
+    upgraded_cluster(&storage.context, ClusterVersion::RECOVERY, "changes to stores").await?;
     storage.end_waits().await?;
     Ok(done("put the retention limits in force without waiting".to_owned()))
 }

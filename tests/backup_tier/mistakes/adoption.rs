@@ -1,5 +1,7 @@
 //! What `store adopt` and `backup forget` accept, and what they keep refusing.
 
+use millpond_core::cluster::Marker;
+
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -246,7 +248,7 @@ async fn the_emptied_store_of_the_schedule_is_adopted_for_all_nodes_also_while_i
     source.restart(|_, settings| format!("{settings}[backup]\nurl = {:?}\n", url(&mount))).await;
     fs::remove_dir_all(&mount).unwrap();
     fs::create_dir(&mount).unwrap();
-    source.change_store(&["adopt", &url(&mount), "-y"]).await.unwrap();
+    source.change_store(&["adopt", &url(&mount), "--accept-data-loss"]).await.unwrap();
     source.world.start_node(3).await;
     let back_up = ["backup", "run", &url(&mount), "--node", &source.world.url(3)];
     // A scheduled backup may be running.
@@ -302,7 +304,8 @@ async fn adopting_a_copy_of_a_store_gives_a_renamed_cluster_no_hold_on_the_origi
     // On its own host, the same path is an empty directory.
     fs::remove_dir_all(source.path("backups")).unwrap();
     assert!(source.refused_backup().await.contains("millpond store adopt"));
-    source.change_store(&["adopt", &url(&source.path("backups")), "-y"]).await.unwrap();
+    source.assert_refused(&["adopt", &url(&source.path("backups"))], "Mount the right one").await;
+    source.change_store(&["adopt", &url(&source.path("backups")), "--accept-data-loss"]).await.unwrap();
     source.back_up(1, "backups").await;
 }
 
@@ -356,7 +359,7 @@ async fn adopting_the_emptied_directory_of_one_node_leaves_that_of_another_prote
     source.back_up(2, "backups").await;
     fs::remove_dir_all(&mount).unwrap();
     fs::create_dir(&mount).unwrap();
-    source.world.run(&["store", "adopt", &url(&mount), "-y", "--node", &node]).await;
+    source.world.run(&["store", "adopt", &url(&mount), "--accept-data-loss", "--node", &node]).await;
     source.back_up(2, "backups").await;
     fs::remove_dir_all(&mount).unwrap();
     assert!(source.refused_backup().await.contains("Mount the right one"));
@@ -419,4 +422,21 @@ async fn a_restored_cluster_notices_that_the_store_of_its_backup_has_lost_its_de
     fs::rename(source.path("backups"), source.path("current")).unwrap();
     copy_dir(&source.path("snapshot"), &source.path("backups"));
     assert!(source.refused_backup().await.contains("Mount the right one"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_attached_tier_is_not_adopted_while_it_is_unmounted_but_despite_a_marker_from_the_future() {
+    let mut source = Source::start(1, "1h").await;
+    source.wait_until_attachable("40 records").await;
+    source.lose_and_attach().await;
+    let (mount, share) = (source.path("tier"), source.path("share"));
+    fs::rename(&mount, &share).unwrap();
+    fs::create_dir(&mount).unwrap();
+    source.assert_refused(&["adopt", &url(&mount)], "Mount the right one").await;
+    fs::rename(&share, &mount).unwrap();
+    let marker = files(&mount.join("owners"), "").remove(0);
+    let ahead = Marker { sequence: (now() + 365 * DAY).cast_unsigned(), nonce: 1 };
+    fs::copy(&marker, marker.with_file_name(ahead.to_string())).unwrap();
+    source.change_store(&["adopt", &url(&mount)]).await.unwrap();
+    source.world.run(&["tier", "repair", &url(&mount), "--node", &source.world.url(1)]).await;
 }

@@ -1,9 +1,10 @@
 //! `millpond store`: changes which stores a cluster uses, or overrides a safeguard against losing data.
 
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_core::config::BackupStoreUrl;
 use serde_json::{Value, json};
@@ -39,7 +40,7 @@ enum Command {
     /// Make this cluster the owner of its tier, of a former tier or of a backup store
     ///
     /// Any other cluster that uses it then stops changing it. Objects in the tier that this cluster does not list, and all of a former
-    /// tier, are removed after a day, or by the next delete request. Never run this in a staging copy, or while the store is not mounted.
+    /// tier, are removed after a day, or by the next delete request. Never run this in a staging copy.
     Adopt {
         /// Path or URL of the store, exactly as the error or `delete status` names it
         #[arg(value_name = "URL", value_parser = store_argument)]
@@ -47,7 +48,7 @@ enum Command {
         /// Whether to apply the store's delete requests that this cluster does not know. Required if there are any
         #[arg(long, value_name = "CHOICE")]
         later_deletes: Option<LaterDeletes>,
-        /// Go on although the tier has records that this cluster lacks, or a former tier has another cluster's name
+        /// Go on although the store is empty, the tier has records that this cluster lacks, or a former tier has another cluster's name
         #[arg(long)]
         accept_data_loss: bool,
         #[command(flatten)]
@@ -123,8 +124,14 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             }
         }
         Command::Move { from, to, nodes } => {
-            post_within(TIMEOUT, &nodes, "/api/v1/stores/move", &json!({ "from": from.as_str(), "to": to.as_str() }))
-                .await?;
+            let body = json!({ "from": from.as_str(), "to": to.as_str() });
+            let moved: Value =
+                serde_json::from_slice(&post_within(TIMEOUT, &nodes, "/api/v1/stores/move", &body).await?)?;
+            if moved["compared"] == false {
+                eprintln!(
+                    "warning: {from} is empty or did not respond, so an object that was copied in part went unnoticed"
+                );
+            }
             say!(
                 "this cluster uses {to}; deletes no longer reach {from}, so verify the copy and remove the original, unless another cluster uses it"
             )?;
@@ -140,6 +147,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Expire(change) => {
             let danger = "This removes the records beyond the retention limits for good; `millpond doctor` says what waits. Kafka's \
                  consumers will skip what new rules and tenant limits hide.";
+            ensure!(change.yes || std::io::stdin().is_terminal(), "{danger} Without a terminal, pass --yes");
             change.send(danger, "/api/v1/stores/expire", json!({})).await?;
             say!("the node's retention limits are in force")?;
         }

@@ -70,7 +70,7 @@ impl StorageHandle {
 
     /// Recognizes an empty mount point in place of a tier from before cluster version 11, which has no marker. A recovered
     /// cluster has no objects until a repair has copied them, but its predecessor has.
-    async fn has_lost_every_object(&self) -> Result<bool, OwnershipError> {
+    pub(crate) async fn has_lost_every_object(&self) -> Result<bool, OwnershipError> {
         let mut tiered = self.context.state.shards().statuses();
         tiered.retain(|status| status.tiered_segments > 0);
         for status in &tiered {
