@@ -60,6 +60,8 @@ impl DeletesAtBackup {
 pub struct BackupHorizon {
     pub began: i64,
     pub deletes: DeletesAtBackup,
+    /// The requests of other clusters that a restore of this backup does not read.
+    pub inherited: Vec<String>,
 }
 
 impl BackupHorizon {

@@ -427,7 +427,7 @@ impl BackupManifest {
 
     #[must_use]
     pub fn horizon(&self) -> BackupHorizon {
-        BackupHorizon { began: self.began, deletes: self.deletes.clone().unwrap_or_default() }
+        BackupHorizon { began: self.began, deletes: self.deletes.clone().unwrap_or_default(), inherited: Vec::new() }
     }
 
     /// Returns true if the backup may hold records of its cluster's delete request.

@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use millpond_core::backup::wire::ExtendedRequest;
-use millpond_core::backup::{BackupHorizon, BackupManifest, SavedDelete, SavedDeleteChange, ancestors, reconcile};
+use millpond_core::backup::{
+    BackupHorizon, BackupManifest, SavedDelete, SavedDeleteChange, ancestors, inherited_delete_ids, reconcile,
+};
 use millpond_core::cluster::{ClusterState, Recovery, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
@@ -19,6 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use super::locations::{self, BackupLocation, OriginStore};
 use super::peer;
+use super::run::BackupRunError;
 use super::store::{BackupStore, BackupStoreError};
 use crate::context::NodeContext;
 use crate::stores::ownership::check_adopted;
@@ -99,8 +102,8 @@ async fn save_at(context: &NodeContext, location: &BackupLocation) -> Result<(),
     saved.map_err(|why| {
         let first = if locations::is_scheduled(context, url) { "remove it from `[backup]` and " } else { "" };
         format!(
-            "cannot save the delete requests in the backup store {url}: {why}; none can finish until it is reachable, or, if it is \
-             gone for good, until you {first}run `millpond backup forget {url}`"
+            "cannot save the delete requests in the backup store {url}: {why}; none can finish until it is writable, or, if it is \
+             gone for good or this is a trial restore, until you {first}run `millpond backup forget {url}`"
         )
     })
 }
@@ -172,6 +175,27 @@ async fn settle_inherited(
     Ok(())
 }
 
+/// Removes the ancestors' requests that this cluster has applied, once no backup needs them. Their own clusters may be gone.
+pub(super) async fn forget_inherited(context: &NodeContext, store: &BackupStore) -> Result<(), BackupRunError> {
+    let catalogue = context.state.cluster().borrow().catalogue().clone();
+    let applied = inherited_delete_ids(&catalogue)?;
+    for ancestor in ancestors(&catalogue)? {
+        let saved = store.saved_deletes(ancestor).await?.into_iter().flatten();
+        let saved: Vec<_> = saved.filter(|saved| applied.contains(&saved.id)).collect();
+        if saved.is_empty() {
+            continue;
+        }
+        let backups = horizons(store, ancestor, BTreeSet::new()).await?;
+        for SavedDelete { id, version, request, .. } in saved {
+            let needs = |it: &BackupHorizon| it.may_hold(&id, version, request.created) && !it.inherited.contains(&id);
+            if !backups.values().any(needs) {
+                store.remove_saved_delete(ancestor, &id).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn requests_of(cluster: &ClusterState) -> Result<(RaftIndex, Vec<Versioned<DeleteRequest>>), String> {
     let requests = cluster.catalogue().all().map_err(|error| error.to_string())?;
     Ok((cluster.catalogue().version::<DeleteRequest>(), requests))
@@ -227,7 +251,10 @@ async fn read_all<F: Future<Output = Result<BackupManifest, BackupStoreError>>>(
         async move {
             match manifest.await {
                 Ok(manifest) if manifest.cluster() == cluster => Ok(Some((id, manifest.horizon()))),
-                Ok(manifest) if relatives.contains(&manifest.cluster()) => Ok(Some((id, BackupHorizon::default()))),
+                Ok(manifest) if relatives.contains(&manifest.cluster()) => {
+                    let inherited = manifest.history.unwrap_or_default().inherited_deletes;
+                    Ok(Some((id, BackupHorizon { inherited, ..BackupHorizon::default() })))
+                }
                 Ok(_) | Err(BackupStoreError::Missing { .. }) => Ok(None),
                 Err(BackupStoreError::Content { .. }) => Ok(Some((id, BackupHorizon::default()))),
                 Err(error) => Err(error),

@@ -355,19 +355,20 @@ async fn run_and_expire(
     let outcome = run::run(&context, &store, order, &tally).await;
     let (now, keep) = (context.now(), keep.filter(|_| outcome.is_ok()));
     // Only a successful backup on a settled schedule retires others. Any frees the failed and deleted ones, which may fill the store.
-    if keep.is_none()
-        && !store.retired(now).await.is_ok_and(|retired| retired.values().any(|age| !is_retired_manifest_held(*age)))
-        || outcome.is_err() && location.check(&context, &store).await.is_err()
-    {
+    let has_garbage = || async {
+        store.retired(now).await.is_ok_and(|retired| retired.values().any(|age| !is_retired_manifest_held(*age)))
+    };
+    if keep.is_none() && !has_garbage().await || outcome.is_err() && location.check(&context, &store).await.is_err() {
         return outcome;
     }
     let keep = keep.unwrap_or(u64::MAX);
     if let Err(error) = cleanup::expire_old_backups(&store, cluster, keep, now, limits::BACKUP_OBJECTS_PER_PASS).await {
         tracing::warn!(%error, "cannot remove old backups; the next backup will retry");
-    } else if outcome.as_ref().is_ok_and(|manifest| manifest.deletes.is_some())
-        && let Err(error) = deletes::save_in(&context, &store).await
-    {
-        tracing::warn!(%error, "cannot remove the delete requests of expired backups; the next backup will retry");
+    } else if outcome.as_ref().is_ok_and(|manifest| manifest.deletes.is_some()) {
+        let inherited = deletes::forget_inherited(&context, &store).await.map_err(|error| error.to_string());
+        if let Err(error) = deletes::save_in(&context, &store).await.and(inherited) {
+            tracing::warn!(%error, "cannot remove the delete requests of expired backups; the next backup will retry");
+        }
     }
     outcome
 }

@@ -155,7 +155,8 @@ pub(super) async fn run(
     job: BackupJob,
     progress: &BackupProgress,
 ) -> Result<BackupManifest, BackupRunError> {
-    let (mut is_announced, location) = (false, BackupLocation::new(&job.url, context.env.node));
+    let location = BackupLocation::new(&job.url, context.env.node);
+    let (mut is_announced, mut may_have_uploaded) = (false, false);
     let making = async {
         if !context.knows_all_shards().await {
             return Err(BackupRunError::Behind);
@@ -189,6 +190,7 @@ pub(super) async fn run(
                 locations::await_description(context, &job.url).await;
             }
         }
+        may_have_uploaded = true;
         manifest.shards = back_up_shards(context, store, &manifest, job.is_full, progress).await?;
         manifest.ended = context.now();
         follow_metadata(context).await?;
@@ -209,7 +211,7 @@ pub(super) async fn run(
         Ok(manifest)
     };
     let outcome = tokio::time::timeout(limits::BACKUP_RUN_MAX, making).await.unwrap_or(Err(BackupRunError::TimedOut));
-    let has_orphans = outcome.is_err() && progress.total().bytes_uploaded > 0;
+    let has_orphans = outcome.is_err() && may_have_uploaded;
     if is_announced
         && let Ok(Err(error)) =
             tokio::time::timeout(limits::BACKUP_HOLDERS_DEADLINE, withdraw(context, store, &job, has_orphans)).await
