@@ -56,6 +56,9 @@ pub struct RestoreProgress {
     /// The number of deleted and erased records in the segments that are done.
     #[serde(default)]
     pub left_out: u64,
+    /// The number of records that were given up, because their objects are damaged or missing.
+    #[serde(default)]
+    pub lost: u64,
     /// `None` if the restore began below cluster version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<RestoreOrigin>,
@@ -77,6 +80,9 @@ pub struct RestoreOrigin {
     /// The URL of the backup store.
     pub store: String,
     pub history: Option<BackupHistory>,
+    /// The stores that the cluster's newest backup names.
+    #[serde(default)]
+    pub later_stores: Vec<String>,
     /// Each shard's first offset that the backup lacks.
     pub ends: Vec<u64>,
     /// When the backup began, in nanoseconds since the Unix epoch.
@@ -88,7 +94,14 @@ impl RestoreOrigin {
     pub fn new(manifest: &BackupManifest, store: String) -> Self {
         let BackupManifest { cluster, began, .. } = *manifest;
         let ends = manifest.shards.iter().map(|shard| shard.last_offset().map_or(0, |last| last.saturating_add(1)));
-        Self { cluster, store, history: manifest.history.clone(), ends: ends.collect(), began }
+        Self {
+            cluster,
+            store,
+            history: manifest.history.clone(),
+            later_stores: Vec::new(),
+            ends: ends.collect(),
+            began,
+        }
     }
 
     /// Returns true if the backup has every record below `ends` that is in this directory of a tier.

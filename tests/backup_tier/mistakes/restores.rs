@@ -2,9 +2,17 @@
 
 use std::time::SystemTime;
 
+use millpond_api::restore::RESTORE_PROGRESS_PATH;
+use millpond_core::backup::RestoreHistory;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::*;
+
+fn age_by_a_month(store: &Path) {
+    for object in files(store, "") {
+        fs::File::open(object).unwrap().set_modified(SystemTime::now() - Duration::from_hours(30 * 24)).unwrap();
+    }
+}
 
 async fn has_dropped(world: &TestCluster) -> bool {
     let shards: Vec<serde_json::Value> = serde_json::from_slice(&world.get(1, "/api/v1/shards").await.body).unwrap();
@@ -127,13 +135,86 @@ async fn a_backup_that_fails_still_frees_the_deleted_ones() {
     let source = Source::start(1, "1h").await;
     let ((id, _), store) = (source.back_up(1, "backups").await, source.path("backups"));
     source.world.run(&["backup", "delete", &url(&store), "--backup", &id, "-y"]).await;
-    for object in files(&store, "") {
-        fs::File::open(object).unwrap().set_modified(SystemTime::now() - Duration::from_hours(30 * 24)).unwrap();
-    }
+    age_by_a_month(&store);
     // No backup can announce itself through a dangling link.
     fs::remove_dir_all(store.join("running")).unwrap();
     std::os::unix::fs::symlink(source.path("nowhere"), store.join("running")).unwrap();
     assert!(!files(&store.join("segments"), "").is_empty());
     source.refused_backup().await;
     assert!(files(&store.join("segments"), "").is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_gives_up_a_damaged_object_only_if_asked_to_and_the_next_backup_replaces_it() {
+    let (source, target) = tokio::join!(Source::start(1, "1h"), TestCluster::start(1, ""));
+    let ((id, _), store, node) = (source.back_up(1, "backups").await, url(&source.path("backups")), target.url(1));
+    flip_a_bit(&files(&source.path("backups/segments"), "").remove(0));
+    let restore = ["restore", "--from", &store, "--backup", &id, "--to", &node, "--accept-data-loss"];
+    assert!(run_failing(&restore[..7], &[]).await.contains("--accept-data-loss to go on without its 40 records"));
+    assert!(run_ok(&restore, &[]).await.contains("gave up 40 records"));
+    assert_eq!(records_of(&target, "api").await.len(), 2 * EACH);
+    assert_eq!(uploaded_and_reused(&source.back_up(1, "backups").await.1), (1, 1));
+
+    let other = TestCluster::start(1, "").await;
+    fs::remove_dir_all(source.path("backups/lists")).unwrap();
+    let restored = run_ok(&["restore", "--from", &store, "--to", &other.url(1), "--accept-data-loss"], &[]).await;
+    assert!(restored.contains("gave up 80 records"), "{restored}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_that_stopped_long_ago_resumes_only_if_duplicates_are_accepted() {
+    let (source, target) = tokio::join!(Source::start(1, "1h"), TestCluster::start(1, ""));
+    source.back_up(1, "backups").await;
+    let (store, node) = (url(&source.path("backups")), target.url(1));
+    let restore = ["restore", "--from", &store, "--to", &node, "--accept-duplicates"];
+    fs::rename(source.path("backups/segments"), source.path("away")).unwrap();
+    run_failing(&restore, &[]).await;
+    fs::rename(source.path("away"), source.path("backups/segments")).unwrap();
+    let mut progress = target.get_decoded::<RestoreHistory>(1, RESTORE_PROGRESS_PATH).await.restores.remove(0);
+    progress.updated -= 2 * DAY;
+    assert_eq!(target.post(1, RESTORE_PROGRESS_PATH, "application/json", progress.encode()).await.status, 200);
+    assert!(run_failing(&restore[..5], &[]).await.contains("--accept-duplicates"));
+    run_ok(&restore, &[]).await;
+    assert_eq!(records_of(&target, "api").await.len(), 4 * EACH);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delete_reaches_a_store_that_the_source_began_to_use_after_the_restored_backup() {
+    let mut source = Source::start(1, "1h").await;
+    let (first, _) = source.back_up(1, "first").await;
+    source.back_up(1, "backups").await;
+    source.back_up(1, "first").await;
+    source.world = TestCluster::start(1, "").await;
+    run_ok(&["restore", "--from", &url(&source.path("first")), "--backup", &first, "--to", &source.world.url(1)], &[])
+        .await;
+    source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_query_of_a_lost_cluster_leaves_the_store_with_the_last_backup_that_needs_it() {
+    let mut source = Source::start(1, "1h").await;
+    let (ids, store) =
+        ([source.back_up(1, "backups").await.0, source.back_up(1, "backups").await.0], source.path("backups"));
+    source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    source.world = TestCluster::start(1, "").await;
+    run_ok(&["restore", "--from", &url(&store), "--to", &source.world.url(1)], &[]).await;
+    for (id, queries) in ids.iter().zip([1, 0]) {
+        run_ok(&["backup", "delete", &url(&store), "--backup", id, "-y"], &[]).await;
+        age_by_a_month(&store);
+        source.back_up(1, "backups").await;
+        assert_eq!(containing(&store.join("deletes"), MARKER).len(), queries);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delete_names_a_backup_whose_last_attempt_uploaded_nothing() {
+    let source = Source::start(1, "1h").await;
+    fs::rename(source.path("tier"), source.path("away")).unwrap();
+    source.refused_backup().await;
+    fs::rename(source.path("away"), source.path("tier")).unwrap();
+    let failed = files(&source.path("backups/retired"), ".json").remove(0);
+    let status = ["delete", "status", &source.delete_marked().await, "--node", &source.world.url(1)];
+    assert!(source.world.run(&status).await.contains(failed.file_stem().unwrap().to_str().unwrap()));
 }

@@ -72,7 +72,7 @@ async fn save_progress(context: NodeContext, request: Request) -> Result<Respons
         change_catalogue(&context, command).await.map_err(unavailable)?;
     }
     // Only now may a former tier be removed without a loss.
-    if let Some(origin) = stored.value.origin.as_ref().filter(|_| stored.value.finished) {
+    if let Some(origin) = stored.value.origin.as_ref().filter(|_| stored.value.finished && stored.value.lost == 0) {
         let formers = catalogue.all::<FormerTier>().map_err(unavailable)?;
         for former in formers.iter().filter(|former| former.value.ends.is_empty() && origin.covers(&former.value.url)) {
             let covered = former.replace(&FormerTier { ends: origin.ends.clone(), ..former.value.clone() });
@@ -94,7 +94,8 @@ async fn inherit(
     let guess = context.tier.url().map(|url| directory_url(&url, ClusterId(origin.cluster)));
     let tiers: BTreeSet<String> = history.tiers.into_iter().chain(guess).collect();
     let mut commands: Vec<_> = tiers.into_iter().filter_map(|url| FormerTier::at(url).record(catalogue)).collect();
-    for store in history.backup_stores.into_iter().chain([origin.store.clone()]).collect::<BTreeSet<_>>() {
+    let stores = history.backup_stores.into_iter().chain(origin.later_stores.clone()).chain([origin.store.clone()]);
+    for store in stores.collect::<BTreeSet<_>>() {
         let store = BackupStoreUrl::try_from(store).map_err(RequestError::bad_request)?;
         locations::expect_backup(context, &store, backup, store.is(&origin.store)).await.map_err(unavailable)?;
         commands.extend(locations::record_origin(context, cluster, store).map_err(unavailable)?);

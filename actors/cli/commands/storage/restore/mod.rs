@@ -92,6 +92,12 @@ pub(crate) struct Args {
     /// Whether to apply the delete requests of clusters that were restored from this backup's cluster. Required if there are any
     #[arg(long, value_name = "CHOICE")]
     later_deletes: Option<LaterDeletes>,
+    /// Go on without the records whose objects in the store are damaged or missing
+    #[arg(long)]
+    accept_data_loss: bool,
+    /// Resume a restore that stopped over 12 hours ago, and store the last records that it sent twice
+    #[arg(long)]
+    accept_duplicates: bool,
     /// Also restore the tokens, including any that were revoked after the backup
     #[arg(long)]
     tokens: bool,
@@ -131,10 +137,12 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let mut requests = Requests::read(&store, &manifest, &target).await?;
     let (ids, deletions) = requests.compile(args.later_deletes)?;
     let mut progress = match target.saved_progress(&store).await? {
-        Some(saved) => resume(saved, cluster)?,
+        Some(saved) => resume(saved, cluster, args.accept_duplicates)?,
         None => {
             let drops_by_size = !args.other_retention && report.retention.is_some_and(|it| it.bytes.is_some());
-            let origin = RestoreOrigin::new(&manifest, args.from.to_string());
+            let newest = store.newest(manifest.cluster()).await?.and_then(|newest| newest.history);
+            let mut origin = RestoreOrigin::new(&manifest, args.from.to_string());
+            origin.later_stores = newest.unwrap_or_default().backup_stores;
             RestoreProgress { deletes: ids.clone(), ..target.begin(&store, origin, args.merge, drops_by_size).await? }
         }
     };
@@ -154,9 +162,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     }
     access::restore_limits(&target, limits).await?;
     progress.limits = true;
-    if let Some(saved) = &saved {
-        restore_ingest_settings(&target, saved, &mut progress).await?;
-    }
+    restore_ingest_settings(&target, saved.as_ref(), &mut progress).await?;
     target.save_progress(&store, &progress).await?;
     if progress.finished {
         let rest = describe_rest(&progress, saved.as_ref());
@@ -171,7 +177,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     } else {
         // Of two that begin at once, at least one sees the other's progress now.
         target.check_alone(&store, &progress, true).await?;
-        progress = records::restore(&store, &target, &manifest, progress, deletions.into()).await?;
+        progress =
+            records::restore(&store, &target, &manifest, progress, deletions.into(), args.accept_data_loss).await?;
         let at_end = Requests::read(&store, &manifest, &target).await?;
         deletes::warn_of_cancelled(&progress, &at_end.ids());
         if let Some(missed) = at_end.missed(&progress, &requests, args.later_deletes) {
@@ -215,9 +222,10 @@ async fn finish(
 
 async fn restore_ingest_settings(
     target: &RestoreTarget,
-    saved: &BackupAccess,
+    saved: Option<&BackupAccess>,
     progress: &mut RestoreProgress,
 ) -> Result<()> {
+    let Some(saved) = saved else { return Ok(()) };
     if !saved.pipelines.is_empty() && !progress.pipelines {
         pipelines::restore(target, &saved.pipelines).await?;
         progress.pipelines = true;
@@ -229,18 +237,21 @@ async fn restore_ingest_settings(
     Ok(())
 }
 
-fn resume(saved: RestoreProgress, cluster: ClusterId) -> Result<RestoreProgress> {
+fn resume(mut saved: RestoreProgress, cluster: ClusterId, accepts_duplicates: bool) -> Result<RestoreProgress> {
     ensure!(
         saved.cluster == cluster.0,
         "this restore began before the cluster was recovered, which may have lost some of its records. Restore into a new cluster"
     );
     if !saved.finished {
         ensure!(
-            saved.is_fresh(now()),
+            accepts_duplicates || saved.is_fresh(now()),
             "this restore stopped at {}, too long ago to resume: the cluster can no longer deduplicate what it already stored. \
-             Restore into a new cluster",
+             Restore into a new cluster, or pass --accept-duplicates",
             timestamp::format(saved.updated)
         );
+        if !saved.is_fresh(now()) {
+            saved.updated = now();
+        }
         eprintln!("resuming an earlier restore");
     }
     Ok(saved)

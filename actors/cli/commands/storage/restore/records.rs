@@ -8,14 +8,14 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use futures_util::future::try_join_all;
 use hyper::Method;
-use millpond_actors::backup::store::BackupStore;
+use millpond_actors::backup::store::{BackupStore, BackupStoreError};
 use millpond_api::restore::{RESTORE_PARTITION_HEADER, RestoreStep};
 use millpond_core::backup::replay::{RestoreRequest, RestoreRequestGenerator};
 use millpond_core::backup::{
-    BackupManifest, BackupSegmentEntry, BackupShardEntry, DownloadedSegment, RestoreProgress, SegmentPage,
+    BackupError, BackupManifest, BackupSegmentEntry, BackupShardEntry, DownloadedSegment, RestoreProgress, SegmentPage,
 };
 use millpond_core::block::l0::BatchEncoder;
 use millpond_core::id::ShardId;
@@ -24,7 +24,7 @@ use millpond_core::query::deletion::Deletion;
 
 use super::{RestoreTarget, refusal};
 use crate::commands::storage::backup::ProgressReporter;
-use crate::commands::{human_bytes, now, pluralize};
+use crate::commands::{format_error_chain, human_bytes, now, pluralize};
 
 /// The number of restore requests to encode from a segment while the previous request is in flight.
 const REQUESTS_AHEAD_MAX: usize = 2;
@@ -36,6 +36,7 @@ pub(super) async fn restore(
     manifest: &BackupManifest,
     progress: RestoreProgress,
     deletions: Arc<[Arc<Deletion>]>,
+    accepts_loss: bool,
 ) -> Result<RestoreProgress> {
     // A cluster that knows its origin records it in each store that it uses.
     if progress.origin.is_none() {
@@ -44,7 +45,7 @@ pub(super) async fn restore(
     let (all, began) = (manifest.bytes(), Instant::now());
     let bar = ProgressReporter::new(&format!("restore {}", manifest.id));
     let state = Mutex::new(RestoreJobState { progress, last_saved: began, bar, bytes: 0, records: 0 });
-    let restore = RestoreJob { store, target, deletions, state, all };
+    let restore = RestoreJob { store, target, deletions, accepts_loss, state, all };
     let outcome = restore.restore_all_shards(manifest).await;
     let state = restore.state.into_inner().unwrap_or_else(PoisonError::into_inner);
     state.bar.end();
@@ -54,7 +55,18 @@ pub(super) async fn restore(
     if state.progress.left_out > 0 {
         say!("left out {} that were deleted", pluralize(state.progress.left_out, "records"))?;
     }
+    if state.progress.lost > 0 {
+        say!("gave up {} that the store has lost", pluralize(state.progress.lost, "records"))?;
+    }
     Ok(state.progress)
+}
+
+fn is_damage(error: &anyhow::Error) -> bool {
+    let cause = match error.downcast_ref() {
+        Some(BackupStoreError::Content { source, .. }) => Some(&**source),
+        Some(_) | None => error.downcast_ref(),
+    };
+    matches!(cause, Some(BackupError::Damaged { .. }))
 }
 
 impl RestoreTarget {
@@ -72,6 +84,7 @@ struct RestoreJob<'a> {
     store: &'a BackupStore,
     target: &'a RestoreTarget,
     deletions: Arc<[Arc<Deletion>]>,
+    accepts_loss: bool,
     state: Mutex<RestoreJobState>,
     /// The total size of the backup's segments.
     all: u64,
@@ -97,15 +110,6 @@ impl<'a> ShardCursor<'a> {
     fn new(shard: &'a BackupShardEntry) -> Self {
         Self { shard: shard.shard, passed: 0, segments: VecDeque::new(), pages: shard.pages().into_iter() }
     }
-
-    async fn refill(&mut self, store: &BackupStore) -> Result<()> {
-        while self.segments.is_empty()
-            && let Some(page) = self.pages.next()
-        {
-            self.segments = store.page(page).await.with_context(|| format!("shard {}", self.shard))?.into();
-        }
-        Ok(())
-    }
 }
 
 impl RestoreJob<'_> {
@@ -113,7 +117,7 @@ impl RestoreJob<'_> {
         let mut cursors: Vec<ShardCursor<'_>> = manifest.shards.iter().map(ShardCursor::new).collect();
         loop {
             for cursor in &mut cursors {
-                cursor.refill(self.store).await?;
+                self.refill(cursor).await?;
             }
             cursors.retain(|cursor| !cursor.segments.is_empty());
             cursors.sort_by_key(|cursor| cursor.segments[0].earliest);
@@ -124,7 +128,8 @@ impl RestoreJob<'_> {
             let overlapping = cursors.iter_mut().take_while(|cursor| cursor.segments[0].earliest <= until);
             try_join_all(overlapping.take(limits::RESTORE_SHARDS_AT_ONCE).map(|cursor| self.advance(cursor))).await?;
         }
-        let records = manifest.records().saturating_sub(self.change(|state| state.progress.left_out));
+        let records =
+            manifest.records().saturating_sub(self.change(|state| state.progress.left_out + state.progress.lost));
         for warning in self.target.step(RestoreStep::End { records }).await?.unwrap_or_default().warnings {
             self.change(|state| state.bar.end());
             eprintln!("warning: {warning}");
@@ -140,23 +145,81 @@ impl RestoreJob<'_> {
         change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    fn done(&self, shard: u32) -> usize {
+        self.change(|state| state.progress.done.get(&shard).copied().unwrap_or(0))
+    }
+
+    async fn refill(&self, cursor: &mut ShardCursor<'_>) -> Result<()> {
+        while cursor.segments.is_empty()
+            && let Some(page) = cursor.pages.next()
+        {
+            match (self.store.page(page).await, page) {
+                (Err(error), SegmentPage::List(list)) => {
+                    let segments = usize::try_from(list.segments)?;
+                    let is_done = cursor.passed + segments <= self.done(cursor.shard);
+                    if !is_done {
+                        let place = format!("shard {}, offsets {} to {}", cursor.shard, list.from, list.to);
+                        self.give_up(anyhow::Error::from(error).context(place), list.records).await?;
+                    }
+                    cursor.passed += segments;
+                    self.pass(cursor, list.segment_bytes, 0, if is_done { 0 } else { list.records }).await?;
+                }
+                (segments, _) => cursor.segments = segments?.into(),
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails unless the error shows that an object is lost, and the operator accepts that.
+    async fn give_up(&self, error: anyhow::Error, records: u64) -> Result<()> {
+        if !is_damage(&error) && !matches!(error.downcast_ref(), Some(BackupStoreError::Missing { .. })) {
+            return Err(error);
+        }
+        // Every object is missing from a share that was unmounted meanwhile.
+        self.store.manifest(&self.target.backup).await?;
+        let records = pluralize(records, "records");
+        ensure!(
+            self.accepts_loss,
+            "{}. Replace that object from a copy of the store, or pass --accept-data-loss to go on without its {records}. \
+             `millpond backup verify` lists all that are lost",
+            format_error_chain(&error)
+        );
+        self.change(|state| {
+            state.bar.println(&format!("warning: giving up {records}: {}", format_error_chain(&error)))
+        });
+        Ok(())
+    }
+
     /// Restores the next segment of a shard, unless an earlier attempt has.
     async fn advance(&self, cursor: &mut ShardCursor<'_>) -> Result<()> {
         let Some(entry) = cursor.segments.pop_front() else { return Ok(()) };
-        let (shard, number) = (cursor.shard, cursor.passed);
-        cursor.passed += 1;
-        let done = self.change(|state| state.progress.done.get(&shard).copied().unwrap_or(0));
-        let mut left_out = 0;
-        if number >= done {
-            let location = || format!("shard {}, offsets {} to {}", shard, entry.from, entry.to);
-            let sent = self.segment(ShardId(shard), entry).await.with_context(location)?;
-            left_out = entry.records().saturating_sub(sent);
+        let (mut left_out, mut lost) = (0, 0);
+        if cursor.passed >= self.done(cursor.shard) {
+            let place = || format!("shard {}, offsets {} to {}", cursor.shard, entry.from, entry.to);
+            match self.segment(ShardId(cursor.shard), entry).await.with_context(place) {
+                Ok(sent) => left_out = entry.records().saturating_sub(sent),
+                Err(error) => {
+                    // This keeps the next backup from reusing it. The store may be read-only.
+                    if is_damage(&error) {
+                        drop(self.store.mark_damaged(&entry).await);
+                    }
+                    lost = entry.records();
+                    self.give_up(error, lost).await?;
+                }
+            }
         }
+        cursor.passed += 1;
+        self.pass(cursor, entry.bytes, left_out, lost).await
+    }
+
+    /// Records that the segments before the cursor are done.
+    async fn pass(&self, cursor: &ShardCursor<'_>, bytes: u64, left_out: u64, lost: u64) -> Result<()> {
         let note = self.change(|state| {
-            state.bytes += entry.bytes;
+            state.bytes += bytes;
             state.progress.left_out += left_out;
-            let held = state.progress.done.entry(shard).or_default();
-            *held = (*held).max(number + 1);
+            state.progress.lost += lost;
+            let held = state.progress.done.entry(cursor.shard).or_default();
+            *held = (*held).max(cursor.passed);
             state.bar.show(state.bytes, self.all, &format!("{} records", state.records));
             let due = state.last_saved.elapsed() >= limits::RESTORE_PROGRESS_INTERVAL;
             due.then(|| {
@@ -186,7 +249,7 @@ impl RestoreJob<'_> {
                     break;
                 }
             }
-            Ok::<_, millpond_core::backup::BackupError>(())
+            Ok::<_, BackupError>(())
         });
         let (mut sent, partition) =
             (0, self.change(|state| state.progress.keeps_partitions).then(|| shard.0.to_string()));
