@@ -83,17 +83,10 @@ async fn a_stricter_retention_waits_from_the_first_start_of_the_new_build() {
     let settings = fs::read_to_string(&file).unwrap();
     fs::write(&file, format!("retention.age = '6M'\n{settings}")).unwrap();
     world.start_node(1).await;
-    let wait_for_warning = async || {
-        wait_until("the limit waits", WAIT_TIMEOUT, async || {
-            let doctor = format!("{:?}", world.command(&["doctor", "--node", &node]).await);
-            if doctor.contains("undo the change before then") { Ok(()) } else { Err(doctor) }
-        })
-        .await;
-    };
-    wait_for_warning().await;
     assert!(world.run_failing(&["store", "expire", "-y", "--node", &node]).await.contains("upgrade finish"));
     world.run(&["upgrade", "finish", "--node", &node]).await;
-    wait_for_warning().await;
+    let doctor = format!("{:?}", world.command(&["doctor", "--node", &node]).await);
+    assert!(doctor.contains("undo the change before then"), "{doctor}");
     fs::write(&file, settings).unwrap();
     world.run(&["config", "reload", "--node", &node]).await;
     assert_eq!(world.sorted_lines(STREAM).await, ["local [REDACTED]", "tiered kept", "unsealed kept"]);

@@ -59,6 +59,17 @@ impl NodeContext {
         if is_disputed { own.max(limits::RETENTION_FREE_AFTER) } else { own }
     }
 
+    /// Returns when an older build may last have run, if that was within the wait. It neither records its limits nor holds back others,
+    /// and until the upgrade is finished, any start may follow a rollback.
+    pub(super) fn older_build_seen(&self) -> Option<i64> {
+        if self.state.cluster().version() >= ClusterVersion::RECOVERY {
+            return None;
+        }
+        let is_mixed = self.state.peers().supported_versions().values().any(|it| *it < ClusterVersion::RECOVERY);
+        let ago = if is_mixed { Duration::ZERO } else { self.state.uptime() };
+        (ago < self.removal_delay()).then(|| self.now().saturating_sub(nanos(ago)))
+    }
+
     /// Returns the limits that both this node's settings and the cluster allow.
     pub fn retention_in_force(&self) -> RetentionLimits {
         let wanted = self.config().cluster.retention.limits();
@@ -72,9 +83,9 @@ impl NodeContext {
                 && self.state.cluster().version() < ClusterVersion::TIERING
         };
         match self.state.time().accepted_retention() {
-            Some(accepted) => accepted.in_force.loosest(wanted),
+            Some(accepted) if self.older_build_seen().is_none() => accepted.in_force.loosest(wanted),
             None if keeps_no_record() => wanted,
-            None => RetentionLimits::default(),
+            Some(_) | None => RetentionLimits::default(),
         }
     }
 
@@ -98,7 +109,9 @@ impl NodeContext {
     /// Returns this node's settings without the limits that are still waiting. A cluster that attaches the tier applies these at once.
     pub fn settled_retention(&self) -> RetentionSettings {
         let settings = self.config().cluster.retention.clone();
-        let Some(accepted) = self.state.time().accepted_retention() else { return settings };
+        // Until the upgrade is finished, they wait after every start, and a backup must name them as it did in the older build.
+        let is_upgraded = self.state.cluster().version() >= ClusterVersion::RECOVERY;
+        let Some(accepted) = self.state.time().accepted_retention().filter(|_| is_upgraded) else { return settings };
         let RetentionLimits { age, bytes } = accepted.in_force.loosest(settings.limits());
         RetentionSettings { age: age.map(ConfigDuration), bytes: bytes.map(ByteSize), ..settings }
     }
@@ -208,8 +221,10 @@ mod tests {
 
     use millpond_core::cluster::ClusterCommand;
     use millpond_core::id::{ClusterId, RaftIndex};
+    use millpond_core::retention::AcceptedRetention;
 
     use super::*;
+    use crate::context::settled::Recorder;
     use crate::context::state::NodeAnnouncement;
     use crate::peers::links::tests::formed_cluster;
     use crate::shards::transfer::tests::pair_of;
@@ -244,6 +259,30 @@ mod tests {
             context.state.record_announcement(NodeId(2), &announcement);
             assert_eq!(context.retention_limits().0.age, wanted);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn during_an_upgrade_a_limit_waits_after_every_start_and_beside_an_older_build() {
+        let ((node, _peer), short) = (pair_of(|_| Vec::new()).await, Duration::from_secs(30));
+        let (context, limits) = (&node.context, RetentionLimits { age: Some(short), bytes: None });
+        context.config.send_modify(|config| {
+            let retention = &mut Arc::make_mut(config).cluster.retention;
+            (retention.age, retention.free_after) = (Some(ConfigDuration(short)), Some(ConfigDuration(short)));
+        });
+        let mut cluster = formed_cluster(&[NodeId(1), NodeId(2)]);
+        let record = ClusterCommand::create_object(AcceptedRetention::NAME, &AcceptedRetention::at_once(limits));
+        cluster.apply(RaftIndex(2), &ClusterCommand::RaiseLevel { level: ClusterVersion::TIERING }.encode()).unwrap();
+        cluster.apply(RaftIndex(3), &record.encode()).unwrap();
+        context.state.cluster().publish(Arc::new(cluster));
+        let waits = || {
+            let restarts = context.settings().limits_change(Recorder::Follower).unwrap().is_some();
+            (context.retention_in_force() != limits, restarts)
+        };
+        assert_eq!(waits(), (true, true));
+        tokio::time::advance(short).await;
+        assert_eq!(waits(), (false, false));
+        context.state.peers().set_supported_version(NodeId(2), ClusterVersion::TIERING);
+        assert_eq!(waits(), (true, true));
     }
 
     #[tokio::test(start_paused = true)]

@@ -124,9 +124,12 @@ impl Settings<'_> {
 
     /// Returns the time at which a follower restarts a wait. It advances in steps, so that settings that stay different cause few writes.
     pub(crate) fn restart_time(&self) -> i64 {
+        self.in_steps(self.context.now())
+    }
+
+    fn in_steps(&self, time: i64) -> i64 {
         let step = self.config.cluster.retention.removal_delay() / 4;
-        let (now, step) = (self.context.now(), nanos(step.clamp(limits::MAINTENANCE_INTERVAL, RESTART_INTERVAL_MAX)));
-        now - now.rem_euclid(step)
+        time - time.rem_euclid(nanos(step.clamp(limits::MAINTENANCE_INTERVAL, RESTART_INTERVAL_MAX)))
     }
 
     /// A new cluster has no earlier settings to go by, and neither has one whose upgrade is unfinished.
@@ -182,7 +185,7 @@ impl Settings<'_> {
         if self.cluster.version() < ClusterVersion::TIERING {
             return Ok(None);
         }
-        // An older build ignores the record. It may lead, so any node makes the record and ends its wait, and none watches the clock.
+        // An older build ignores the record. It may lead, so any node makes the record, and none watches the clock.
         let is_upgraded = self.cluster.version() >= ClusterVersion::RECOVERY;
         let watched = |next: AcceptedRetention| AcceptedRetention { clock: next.clock.filter(|_| is_upgraded), ..next };
         let (wanted, now, delay) = (self.config.cluster.retention.limits(), self.context.now(), self.delay);
@@ -193,20 +196,18 @@ impl Settings<'_> {
             let command = ClusterCommand::create_object(AcceptedRetention::NAME, &first);
             return Ok((recorder != Recorder::Follower || !is_upgraded).then_some(command));
         };
-        let last = recorded.value;
+        let restart = |seen| recorded.value.hold_back(RetentionLimits::default(), self.in_steps(seen));
+        let last = self.context.older_build_seen().map_or(recorded.value, restart);
         let next = watched(match recorder {
             Recorder::Leader => last.advance(wanted, now, delay),
             Recorder::Operator => last.advance(wanted, now, Duration::ZERO),
-            Recorder::Follower if !is_upgraded && last.pending_since(wanted).is_some() => {
-                last.advance(wanted, now, delay)
-            }
             Recorder::Follower => last.hold_back(wanted, self.restart_time()),
         });
         if let Some(jump) = next.pending_jump().filter(|_| last.pending_jump().is_none()) {
             let (seconds, wait_seconds) = (jump.skipped / 1_000_000_000, delay.as_secs());
             tracing::warn!(name: "clock_jumped", seconds, wait_seconds, "the cluster was down, or its clocks jumped; retention waits");
         }
-        Ok((next != last).then(|| recorded.replace(&next)))
+        Ok((next != recorded.value).then(|| recorded.replace(&next)))
     }
 
     /// Returns the command, if any, that makes the size limit wait from now on, or that ends its wait.

@@ -30,6 +30,7 @@ mod tenants;
 mod time;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use millpond_api::health::NodeProblem;
 use millpond_api::replicas::ReplicaPhase;
@@ -37,6 +38,7 @@ use millpond_core::cluster::ClusterState;
 use millpond_core::health::{ClusterHealth, DiskCondition, Fitness, RecordIntake};
 use millpond_core::id::{NodeId, ShardId};
 use prometheus_client::metrics::MetricType;
+use tokio::time::Instant;
 
 pub use self::announcement::NodeAnnouncement;
 pub use self::cluster::ClusterView;
@@ -72,6 +74,7 @@ struct NodeStateParts {
     tenants: TenantRateLimiters,
     freshness: ClusterStateLease,
     health: HealthTable,
+    started: Instant,
 }
 
 impl NodeState {
@@ -88,9 +91,14 @@ impl NodeState {
             tenants: TenantRateLimiters::new(node, cluster.clone()),
             freshness: ClusterStateLease::new(cluster.clone()),
             health: HealthTable::new(node),
+            started: Instant::now(),
             cluster,
         };
         Self { node, parts: Arc::new(parts) }
+    }
+
+    pub fn uptime(&self) -> Duration {
+        self.parts.started.elapsed()
     }
 
     pub fn cluster(&self) -> &ClusterView {

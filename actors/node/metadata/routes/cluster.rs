@@ -25,12 +25,13 @@ use super::catalogue::{audited, formed_cluster};
 use super::nodes::upgrade_report;
 use crate::context::NodeContext;
 use crate::context::messages::append::MetadataOutcome;
+use crate::context::settled::Recorder;
 use crate::http::common::body::read_json;
 use crate::http::common::params::parse_shard;
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes, path_param};
-use crate::metadata::catalogue::record_first_settings;
+use crate::metadata::catalogue::{record_first_settings, record_settings};
 use crate::metadata::leadership::transfer_leadership;
 use crate::metadata::placer;
 use crate::metadata::propose::{ProposeError, propose_command};
@@ -228,6 +229,11 @@ async fn finish_upgrade(context: NodeContext, request: Request) -> Result<Respon
         return Err(RequestError::new(StatusCode::CONFLICT, why));
     }
     let has_records = context.state.cluster().version() >= ClusterVersion::RECOVERY;
+    // Afterwards, nothing shows that an older build has just run.
+    if !has_records {
+        let record = record_settings(&context, |settings| settings.limits_change(Recorder::Follower));
+        record.await.map_err(|error| RequestError::new(StatusCode::SERVICE_UNAVAILABLE, error))?;
+    }
     let response = forward_command(&context, ClusterCommand::RaiseLevel { level: upgrade.newest }, &[]).await?;
     // The first settings that are recorded do not wait, so they must be those from before a reload that follows.
     if !has_records && let Err(error) = record_first_settings(&context).await {
