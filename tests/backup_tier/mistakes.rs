@@ -129,12 +129,22 @@ async fn stores_move_only_to_complete_copies_and_deletes_follow_them() {
     copy_dir(&source.path("old-backups"), &source.path("backups"));
     std::os::unix::fs::symlink(source.path("old-backups"), source.path("alias")).unwrap();
     source.assert_refused(&["move", &old_backups, &url(&source.path("alias"))], "the same store").await;
+    source.assert_refused(&["move", &old_backups, &format!("{old_backups}/new")], "inside the original").await;
+    // What the copy has gained is no leftover.
+    source.back_up(1, "backups").await;
     source.change_store(&["move", &old_backups, &backups]).await.unwrap();
 
     source.restart(|_, settings| settings.replace(&tier, &new)).await;
     std::os::unix::fs::symlink(source.path("tier"), source.path("new-tier")).unwrap();
     source.assert_refused(&["move", &tier, &new], "the same store").await;
     fs::remove_file(source.path("new-tier")).unwrap();
+    let own = files(&source.path("tier"), ".blocks")[0].ancestors().nth(3).unwrap().to_owned();
+    let link = source.path("new-tier").join(own.file_name().unwrap());
+    fs::create_dir(source.path("new-tier")).unwrap();
+    copy_dir(&source.path("tier/owners"), &source.path("new-tier/owners"));
+    std::os::unix::fs::symlink(own, &link).unwrap();
+    source.assert_refused(&["move", &tier, &new], "the same store").await;
+    fs::remove_file(link).unwrap();
     copy_dir(&source.path("tier"), &source.path("new-tier"));
     fs::remove_file(files(&source.path("new-tier"), ".blocks").remove(0)).unwrap();
     source.assert_refused(&["move", &tier, &new], "lacks 1 of the tier's objects").await;

@@ -27,7 +27,7 @@ use crate::stores::ownership::MARKERS_DIR;
 
 const BACKUPS: &str = "backups";
 const RETIRED: &str = "retired";
-const SEGMENTS: &str = "segments";
+pub(crate) const SEGMENTS: &str = "segments";
 const LISTS: &str = "lists";
 const RESTORES: &str = "restores";
 const RECOVERIES: &str = "recoveries";

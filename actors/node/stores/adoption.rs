@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use millpond_api::backup::{AdoptRequest, LaterDeletes};
 use millpond_core::backup::SavedDelete;
-use millpond_core::cluster::{ClusterState, Versioned};
+use millpond_core::cluster::{ClusterState, NotOwned, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::entry::{TierEntry, segment_offsets};
 use millpond_core::id::{ClusterId, Offset, RaftIndex, ShardId};
 use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
 use millpond_core::recovery::foreign_deletes;
+use millpond_core::storage::tier::shard_prefix;
 
 use super::StoreChangeError::{Refused, Unavailable};
 use super::{Outcome, hidden_deletes};
@@ -18,9 +19,9 @@ use crate::backup::locations::{self, BackupLocation};
 use crate::backup::{peer, rollback};
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::fence_all;
-use crate::runtime::env::store::ObjectStore;
+use crate::runtime::env::store::{ObjectStore, StoreErrorKind};
 use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError};
-use crate::tier::descriptions::described;
+use crate::tier::descriptions::{Descriptions, described, unless_damaged};
 use crate::tier::{FormerTier, TierDirectory};
 
 /// Fails if an adoption would lead to the removal of records that the cluster lacks, unless that is accepted.
@@ -87,18 +88,40 @@ impl StorageHandle {
             !store.has_any(directory.id.to_string()).await? && !store.has_any(MARKERS_DIR.to_owned()).await?;
         let is_used = self.context.tier.recorded_url().is_some();
         check_mounted(is_used && (is_empty || self.has_lost_every_object().await?), request)?;
-        if let Some(other) = described::<ClusterDescription>(&*store, directory.id, ShardId::METADATA).await? {
-            check_loss(self.unlisted_records(&*store, directory.id, other.shards).await?, request)?;
-            if let Some(attached) = cluster.catalogue().recoveries()?.pop().filter(|_| directory.is_read_only) {
-                let undescribed = records_beyond(&*store, directory.id, &attached.ends).await?;
-                if undescribed > 0 && !request.accept_data_loss {
-                    return Err(Refused(format!(
-                        "{} has up to {undescribed} records that the old cluster uploaded but never described, and they would be \
-                         removed. Restore a backup if it has them. To give them up, pass --accept-data-loss",
-                        request.url
-                    )));
-                }
+        let checked = Ownership::of_tier(&self.context).check(&*store).await;
+        let other = Descriptions { store: &*store, directory: directory.id, group: ShardId::METADATA }.read().await;
+        if !request.accept_data_loss && other.as_ref().is_err_and(|error| error.kind() == StoreErrorKind::Corrupt) {
+            return Err(Refused(format!(
+                "the description in {} is damaged, so its shards and delete requests are unknown. To go on, pass --accept-data-loss",
+                request.url
+            )));
+        }
+        let other: Option<ClusterDescription> = unless_damaged(other)?;
+        let shards = other.as_ref().map_or(self.context.state.shards().count(), |other| other.shards);
+        let unlisted = self.unlisted_records(&*store, directory.id, shards).await?;
+        if unlisted > 0
+            && !request.accept_data_loss
+            && matches!(checked, Err(OwnershipError::NotOwned { why: NotOwned::Outdated, .. }))
+        {
+            return Err(Refused(format!(
+                "{} is an older copy, with records that were erased since, and attaching it would bring those back. Mount the current one. \
+                 If that is lost, pass --accept-data-loss, and repair the tier from a backup. Without a backup, attach it to a new \
+                 cluster, and repeat the deletes there before you let clients in",
+                request.url
+            )));
+        }
+        check_loss(unlisted, request)?;
+        if let Some(attached) = cluster.catalogue().recoveries()?.pop().filter(|_| directory.is_read_only) {
+            let undescribed = records_beyond(&*store, directory.id, &attached.ends).await?;
+            if undescribed > 0 && !request.accept_data_loss {
+                return Err(Refused(format!(
+                    "{} has up to {undescribed} records that the old cluster uploaded but never described, and they would be \
+                     removed. Restore a backup if it has them. To give them up, pass --accept-data-loss",
+                    request.url
+                )));
             }
+        }
+        if let Some(other) = other {
             self.take_over(cluster, other.deletes, request).await?;
             // A renamed copy that adopts a copy of the tier must not get the original's backup stores back.
             let is_own = directory.is_read_only || other.name == self.context.config().cluster.name.as_str();
@@ -110,7 +133,7 @@ impl StorageHandle {
         self.set_directory(TierDirectory { is_read_only: false, ..directory }).await
     }
 
-    /// Counts the records in the described bundles that this cluster neither lists nor has dropped.
+    /// Counts the records in the bundles that this cluster neither lists nor has dropped. A listing stands in for a lost description.
     async fn unlisted_records(&self, store: &dyn ObjectStore, directory: ClusterId, shards: u32) -> Outcome<u64> {
         let mut records = 0;
         for shard in (0..shards).map(ShardId) {
@@ -119,7 +142,14 @@ impl StorageHandle {
                 let own = peer::shard_tier(&self.context, shard).await.map_err(Unavailable)?;
                 (first, listed) = (own.first, own.bundles.iter().map(TierEntry::dir).collect());
             }
-            let bundles = described::<ShardDescription>(store, directory, shard).await?.unwrap_or_default().bundles;
+            let Some(ShardDescription { bundles, .. }) = described(store, directory, shard).await? else {
+                let names = store.list(format!("{directory}/{}", shard_prefix(shard))).await?;
+                let unlisted =
+                    names.iter().filter_map(|name| name.split_once('/')).filter(|(dir, _)| !listed.contains(*dir));
+                let spans = unlisted.filter_map(|(_, file)| segment_offsets(file)).filter(|(_, to)| *to >= first);
+                records += spans.map(|(from, to)| to.0.saturating_sub(from.0).saturating_add(1)).sum::<u64>();
+                continue;
+            };
             let unlisted =
                 bundles.iter().filter(|entry| entry.bundle.span.to >= first && !listed.contains(&entry.dir()));
             records += unlisted.map(|entry| entry.bundle.span.summary().rows).sum::<u64>();

@@ -1,9 +1,10 @@
 //! Detaches a store, or moves to a copy of it. Neither changes the store that the cluster leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use futures_util::future::try_join_all;
-use millpond_core::cluster::{ClusterState, NotOwned, Versioned};
+use millpond_core::cluster::{ClusterState, Marker, NotOwned, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::entry::TierEntry;
 use millpond_core::id::{ClusterId, Offset, ShardId};
@@ -15,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Outcome;
 use super::StoreChangeError::{Refused, Unavailable};
-use crate::backup::store::RESTORED_DIRS;
+use crate::backup::store::{RESTORED_DIRS, SEGMENTS};
 use crate::backup::{locations, peer};
 use crate::context::state::LEADER_POLL;
 use crate::maintenance::StorageHandle;
@@ -25,7 +26,18 @@ use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError};
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, TierDirectory, TierLocation, directory_url};
 
-/// Fails if a directory differs from its copy, whose surplus may be erased records.
+/// Returns true if a cluster has changed the copy since it was made, as before a rollback.
+async fn was_used(original: &dyn ObjectStore, copy: &dyn ObjectStore) -> Outcome<bool> {
+    let sequences = |names: Vec<String>| -> Vec<(String, u64)> {
+        let parse = |(claim, marker): (&str, &str)| Some((claim.to_owned(), Marker::parse(marker)?.sequence));
+        names.iter().filter_map(|name| parse(name.split_once('/')?)).collect()
+    };
+    let known = sequences(original.list(MARKERS_DIR.to_owned()).await?);
+    let is_later = |(claim, sequence): &(String, u64)| known.iter().all(|old| old.0 != *claim || old.1 < *sequence);
+    Ok(sequences(copy.list(MARKERS_DIR.to_owned()).await?).iter().any(is_later))
+}
+
+/// Fails if a directory differs from its copy, whose surplus may be erased records, unless the copy was used.
 ///
 /// In a tier, the `listed` bundles are needed, and may have been repaired in the copy. In a backup store, everything is.
 async fn check_copied(
@@ -49,20 +61,21 @@ async fn check_copied(
         .keys()
         .find(|name| !objects.is_empty() && !objects.contains_key(*name) && is_listed(name) != Some(true))
     {
-        Some(name) => Err(Refused(format!(
+        Some(name) if !was_used(original, copy).await? => Err(Refused(format!(
             "{url} has {dir}/{name}, which the original no longer has; copy again, and remove such objects, as with `rsync --delete`"
         ))),
-        None => Ok(()),
+        Some(_) | None => Ok(()),
     }
 }
 
 impl StorageHandle {
-    /// Fails if the copy missed a rotation of the keys, or if an object that is written to it appears in the original, which the operator
+    /// Fails if the copy missed a rotation of the keys, or if an object that is written to its `dir` appears in the original, which the operator
     /// is about to remove. Returns false if the original does not respond, so that there is nothing to compare.
     async fn check_copy(
         &self,
         original: &dyn ObjectStore,
         (copy, url): (&dyn ObjectStore, &BackupStoreUrl),
+        dir: &str,
     ) -> Outcome<bool> {
         let keys = match timeout(limits::TIER_REQUEST_DEADLINE, original.check_keys()).await {
             Ok(Ok(keys)) => keys,
@@ -75,7 +88,7 @@ impl StorageHandle {
                 "the directory `keyring` of {url} differs from the original's; copy everything again"
             )));
         }
-        let probe = format!("{MARKERS_DIR}/probe-{:016x}", self.context.env.random.next_u64());
+        let probe = format!("{dir}/probe-{:016x}", self.context.env.random.next_u64());
         // A cluster that has only attached its tier may be unable to write.
         if copy.put(probe.clone(), "\n".into()).await.is_err() {
             return Ok(true);
@@ -194,6 +207,11 @@ impl StorageHandle {
         if from.is(to.as_str()) {
             return Err(Refused("the two URLs are the same".to_owned()));
         }
+        if Path::new(to.as_str()).starts_with(from.as_str()) {
+            return Err(Refused(format!(
+                "{to} is inside the original, and would be removed with it; copy to another place"
+            )));
+        }
         let location = cluster.catalogue().get::<TierLocation>(TierLocation::NAME)?;
         let Some(location) = location.filter(|location| from.is(&location.value.url)) else {
             return self.move_backups(&cluster, from, to).await;
@@ -206,21 +224,16 @@ impl StorageHandle {
         .await?;
         let (copy, advice) = (context.env.stores.open(to.to_string(), false).await?, "copy everything again");
         self.check_complete(&*copy, to.as_str(), advice).await?;
-        let mut is_compared = false;
+        let (directory, mut is_compared) = (self.directory()?.id.to_string(), false);
         if let Ok(original) = context.tier.store().await
-            && self.check_copy(&*original, (&*copy, to)).await?
+            && self.check_copy(&*original, (&*copy, to), &directory).await?
         {
-            is_compared = original.has_any(self.directory()?.id.to_string()).await?;
+            is_compared = original.has_any(directory.clone()).await?;
             for shard in (0..context.state.shards().count()).map(ShardId) {
                 let listed = peer::shard_tier(context, shard).await.map_err(Unavailable)?.bundles;
                 let dirs: BTreeSet<String> = listed.iter().map(TierEntry::dir).collect();
-                check_copied(
-                    &*original,
-                    (&*copy, to),
-                    &format!("{}/{}", self.directory()?.id, shard_prefix(shard)),
-                    Some(&dirs),
-                )
-                .await?;
+                check_copied(&*original, (&*copy, to), &format!("{directory}/{}", shard_prefix(shard)), Some(&dirs))
+                    .await?;
             }
         }
         match Ownership::of_tier(context).check(&*copy).await {
@@ -259,7 +272,7 @@ impl StorageHandle {
         }
         let mut is_compared = false;
         if let Ok(original) = locations::open_store(&self.context, from.clone(), false).await
-            && self.check_copy(original.markers(), (copy.markers(), to)).await?
+            && self.check_copy(original.markers(), (copy.markers(), to), SEGMENTS).await?
         {
             is_compared = !original.is_unused().await?;
             for dir in RESTORED_DIRS {

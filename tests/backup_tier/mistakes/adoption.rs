@@ -27,6 +27,12 @@ async fn a_rolled_back_cluster_changes_no_store_until_it_adopts_it_and_then_keep
     let [tier, mistyped, backups] = ["tier", "teir", "backups"].map(|name| url(&source.path(name)));
     source.assert_refused(&["adopt", &mistyped], "check its spelling").await;
     source.assert_refused(&["adopt", &tier], "records that this cluster lacks").await;
+    let mut descriptions = files(&source.path("tier"), "");
+    descriptions.retain(|path| path.to_string_lossy().contains("/descriptions/"));
+    descriptions.iter().for_each(|path| fs::write(path, "cut short").unwrap());
+    source.assert_refused(&["adopt", &tier], "is damaged").await;
+    descriptions.iter().for_each(|path| fs::remove_file(path).unwrap());
+    source.assert_refused(&["adopt", &tier], "records that this cluster lacks").await;
     source.change_store(&["adopt", &tier, "--accept-data-loss"]).await.unwrap();
     source.change_store(&["adopt", &backups]).await.unwrap();
     source.wait_for_local_segments(<[String]>::is_empty).await;
@@ -439,4 +445,16 @@ async fn an_attached_tier_is_not_adopted_while_it_is_unmounted_but_despite_a_mar
     fs::copy(&marker, marker.with_file_name(ahead.to_string())).unwrap();
     source.change_store(&["adopt", &url(&mount)]).await.unwrap();
     source.world.run(&["tier", "repair", &url(&mount), "--node", &source.world.url(1)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_erased_records_in_an_older_copy_of_the_tier_are_not_offered_as_missing_ones() {
+    let source = Source::start(1, "0s").await;
+    source.wait_until_attachable("40 records").await;
+    copy_dir(&source.path("tier"), &source.path("snapshot"));
+    source.delete_marked().await;
+    source.wait_for_request("the request is done", is_done).await;
+    fs::rename(source.path("tier"), source.path("lost")).unwrap();
+    fs::rename(source.path("snapshot"), source.path("tier")).unwrap();
+    source.assert_refused(&["adopt", &url(&source.path("tier"))], "would bring those back").await;
 }

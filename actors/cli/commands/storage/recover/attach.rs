@@ -112,7 +112,8 @@ fn show(plan: &AttachPlan) -> Result<()> {
     missing.extend(
         unread.map(|(shard, _)| format!("All records of shard {shard}: its description is missing or damaged.")),
     );
-    let warning = "Deleted records return if the request was made while the tier could not be changed.";
+    let warning =
+        "Deleted records return if the request was made while the tier could not be changed, or after this copy of it.";
     let stores = format!(
         "Deletes will reach these backup stores: {}. Run `millpond store adopt` for any other.",
         listed(&old.backup_stores)
