@@ -80,7 +80,7 @@ pub struct RestoreOrigin {
     /// The URL of the backup store.
     pub store: String,
     pub history: Option<BackupHistory>,
-    /// The stores that the cluster's newest backup names.
+    /// The stores that the newest backups of the cluster and of its relatives name.
     #[serde(default)]
     pub later_stores: Vec<String>,
     /// Each shard's first offset that the backup lacks.

@@ -179,16 +179,39 @@ async fn a_restore_that_stopped_long_ago_resumes_only_if_duplicates_are_accepted
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delete_reaches_a_store_that_the_source_began_to_use_after_the_restored_backup() {
+async fn a_delete_reaches_a_store_that_the_source_or_a_relative_began_to_use_after_the_restored_backup() {
+    for is_relative in [false, true] {
+        let mut source = Source::start(1, "1h").await;
+        let ((id, _), store) = (source.back_up(1, "first").await, url(&source.path("first")));
+        let restored = async || {
+            let world = TestCluster::start(1, "").await;
+            run_ok(&["restore", "--from", &store, "--backup", &id, "--to", &world.url(1)], &[]).await;
+            world
+        };
+        if is_relative {
+            source.world = restored().await;
+        }
+        source.back_up(1, "backups").await;
+        source.back_up(1, "first").await;
+        source.world = restored().await;
+        source.delete_marked().await;
+        source.wait_for_saved_requests(1).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_merge_obeys_a_finished_delete_of_its_target_whose_query_is_in_the_store() {
     let mut source = Source::start(1, "1h").await;
-    let (first, _) = source.back_up(1, "first").await;
+    let (kept, (id, _)) = (unmarked(&records_of(&source.world, "api").await), source.back_up(1, "backups").await);
+    source.world = TestCluster::prepare_shards(1, 1, "", "[deletes]\ngrace = \"0s\"\n");
+    source.world.start_all().await;
+    source.world.store(1, r#"{app="live"}"#, &["line".to_owned()]).await;
     source.back_up(1, "backups").await;
-    source.back_up(1, "first").await;
-    source.world = TestCluster::start(1, "").await;
-    run_ok(&["restore", "--from", &url(&source.path("first")), "--backup", &first, "--to", &source.world.url(1)], &[])
-        .await;
     source.delete_marked().await;
-    source.wait_for_saved_requests(1).await;
+    source.wait_for_request("the request is done", is_done).await;
+    let (store, node) = (url(&source.path("backups")), source.world.url(1));
+    run_ok(&["restore", "--from", &store, "--backup", &id, "--to", &node, "--merge"], &[]).await;
+    assert_eq!(records_of(&source.world, "api").await, kept);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -420,6 +420,8 @@ impl VerifyJob<'_> {
                     // A backup finds missing objects by itself, and an outage says nothing about the object.
                     if matches!(error.downcast_ref(), None | Some(BackupStoreError::Content { .. })) {
                         damaged.push(entry);
+                    } else if matches!(error.downcast_ref(), Some(BackupStoreError::Request(_))) {
+                        self.progress.println("if that object stays unreadable, make the next backup with --full");
                     }
                 }
             }

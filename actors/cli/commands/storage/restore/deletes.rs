@@ -7,7 +7,6 @@ use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use millpond_actors::backup::store::BackupStore;
 use millpond_core::backup::{BackupManifest, RestoreProgress, SavedDelete};
-use millpond_core::id::ClusterId;
 use millpond_core::query::deletion::Deletion;
 use serde::Serialize;
 
@@ -32,7 +31,7 @@ pub(super) struct Requests<'a> {
     source: Vec<SavedDelete>,
     /// Those of the other clusters that have its records, except the target.
     relatives: Vec<SavedDelete>,
-    /// Those that the target has saved in the store, if it is such a cluster. They keep their queries when they are done.
+    /// Those that the target has saved in the store. They keep their queries when they are done.
     saved_by_target: Vec<SavedDelete>,
     /// Those that the target lists.
     pub(super) target: Vec<SavedDelete>,
@@ -47,12 +46,14 @@ impl<'a> Requests<'a> {
         let lineage = store.lineage().await?;
         // Below cluster version 11, a backup does not say which requests of its ancestors were applied already.
         let ignored = if manifest.history.is_none() { lineage.ancestors(manifest.cluster()) } else { BTreeSet::new() };
-        let (mut relatives, mut saved_by_target) = (Vec::new(), Vec::new());
-        let is_read = |cluster: &ClusterId| *cluster == target.cluster || !ignored.contains(cluster);
-        for cluster in lineage.relatives(manifest.cluster()).into_iter().filter(is_read) {
-            let requests = if cluster == target.cluster { &mut saved_by_target } else { &mut relatives };
-            requests.extend(saved_deletes(store, cluster).await?.into_iter().map(SavedDelete::at_any_offset));
+        let at_any_offset = async |cluster| -> Result<Vec<_>> {
+            Ok(saved_deletes(store, cluster).await?.into_iter().map(SavedDelete::at_any_offset).collect())
+        };
+        let mut relatives = Vec::new();
+        for cluster in lineage.relatives(manifest.cluster()).difference(&ignored).filter(|it| **it != target.cluster) {
+            relatives.extend(at_any_offset(*cluster).await?);
         }
+        let saved_by_target = at_any_offset(target.cluster).await?;
         relatives.retain(|later| !manifest.history.iter().any(|history| history.inherited_deletes.contains(&later.id)));
         let source = saved_deletes(store, manifest.cluster()).await?;
         let target = target.history().await?.unwrap_or_default().deletes;

@@ -140,9 +140,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Some(saved) => resume(saved, cluster, args.accept_duplicates)?,
         None => {
             let drops_by_size = !args.other_retention && report.retention.is_some_and(|it| it.bytes.is_some());
-            let newest = store.newest(manifest.cluster()).await?.and_then(|newest| newest.history);
-            let mut origin = RestoreOrigin::new(&manifest, args.from.to_string());
-            origin.later_stores = newest.unwrap_or_default().backup_stores;
+            let origin = RestoreOrigin::new(&manifest, args.from.to_string());
             RestoreProgress { deletes: ids.clone(), ..target.begin(&store, origin, args.merge, drops_by_size).await? }
         }
     };

@@ -64,11 +64,16 @@ impl RestoreTarget {
     pub(super) async fn begin(
         &self,
         store: &BackupStore,
-        origin: RestoreOrigin,
+        mut origin: RestoreOrigin,
         merge: bool,
         drops_by_size: bool,
     ) -> Result<RestoreProgress> {
         let shards = self.client.json::<Vec<IgnoredAny>>(&Request::get("/api/v1/shards")).await?.len();
+        let source = ClusterId(origin.cluster);
+        for cluster in store.lineage().await?.relatives(source).into_iter().chain([source]) {
+            let history = store.newest(cluster).await?.and_then(|newest| newest.history);
+            origin.later_stores.extend(history.unwrap_or_default().backup_stores);
+        }
         let origin = self.history().await?.map(|_| origin);
         let keeps_partitions = origin.as_ref().is_some_and(|origin| origin.ends.len() == shards);
         let new =

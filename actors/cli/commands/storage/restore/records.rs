@@ -181,8 +181,9 @@ impl RestoreJob<'_> {
         ensure!(
             self.accepts_loss,
             "{}. Replace that object from a copy of the store, or pass --accept-data-loss to go on without its {records}. \
-             `millpond backup verify` lists all that are lost",
-            format_error_chain(&error)
+             `millpond backup verify --backup {}` lists all that are lost",
+            format_error_chain(&error),
+            self.target.backup
         );
         self.change(|state| {
             state.bar.println(&format!("warning: giving up {records}: {}", format_error_chain(&error)))
