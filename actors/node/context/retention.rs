@@ -50,10 +50,17 @@ impl NodeContext {
         (!nodes.is_empty()).then(|| nodes.join(" and "))
     }
 
+    /// Whoever takes `M` for months in `age` does so in `free_after` too, and must not shorten the wait for that mistake.
+    fn own_delay(&self) -> Duration {
+        let settings = &self.config().cluster;
+        let is_ambiguous = settings.ambiguous_durations.iter().any(|(key, _)| key == "retention.free_after");
+        settings.retention.removal_delay().max(if is_ambiguous { limits::RETENTION_FREE_AFTER } else { Duration::ZERO })
+    }
+
     /// Returns for how long a removal that may be a mistake is put off. A shorter wait than the default may be the mistake itself, so it
     /// applies only once the nodes have agreed for that long.
     pub(crate) fn removal_delay(&self) -> Duration {
-        let own = self.config().cluster.retention.removal_delay();
+        let own = self.own_delay();
         let is_recent = self.state.peers().last_disagreement().is_some_and(|last| last.elapsed() < own);
         let is_disputed = is_recent || self.nodes_with_other_retention().is_some();
         if is_disputed { own.max(limits::RETENTION_FREE_AFTER) } else { own }
@@ -211,7 +218,7 @@ impl NodeContext {
     }
 
     pub(crate) fn end_of_wait(&self, since: i64) -> String {
-        format!("{:.0}", to_rfc3339(since.saturating_add(nanos(self.config().cluster.retention.removal_delay()))))
+        format!("{:.0}", to_rfc3339(since.saturating_add(nanos(self.own_delay()))))
     }
 }
 
@@ -219,7 +226,7 @@ impl NodeContext {
 mod tests {
     use std::sync::Arc;
 
-    use millpond_core::cluster::ClusterCommand;
+    use millpond_core::cluster::{ClusterCommand, ClusterState};
     use millpond_core::id::{ClusterId, RaftIndex};
     use millpond_core::retention::AcceptedRetention;
 
@@ -262,7 +269,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn during_an_upgrade_a_limit_waits_after_every_start_and_beside_an_older_build() {
+    async fn during_an_upgrade_the_limits_and_the_schedule_wait_after_every_start_and_beside_an_older_build() {
         let ((node, _peer), short) = (pair_of(|_| Vec::new()).await, Duration::from_secs(30));
         let (context, limits) = (&node.context, RetentionLimits { age: Some(short), bytes: None });
         context.config.send_modify(|config| {
@@ -275,6 +282,7 @@ mod tests {
         cluster.apply(RaftIndex(3), &record.encode()).unwrap();
         context.state.cluster().publish(Arc::new(cluster));
         let waits = || {
+            assert_eq!(context.settings().is_schedule_settled(), context.retention_in_force() == limits);
             let restarts = context.settings().limits_change(Recorder::Follower).unwrap().is_some();
             (context.retention_in_force() != limits, restarts)
         };
@@ -283,6 +291,14 @@ mod tests {
         assert_eq!(waits(), (false, false));
         context.state.peers().set_supported_version(NodeId(2), ClusterVersion::TIERING);
         assert_eq!(waits(), (true, true));
+
+        let mut cluster = ClusterState::clone(&context.state.cluster().borrow());
+        cluster.apply(RaftIndex(4), &ClusterCommand::RaiseLevel { level: ClusterVersion::RECOVERY }.encode()).unwrap();
+        context.state.cluster().publish(Arc::new(cluster.clone()));
+        let record = context.settings().changes(Recorder::Leader).unwrap().remove(0);
+        cluster.apply(RaftIndex(5), &record.encode()).unwrap();
+        context.state.cluster().publish(Arc::new(cluster));
+        assert!(!context.settings().is_schedule_settled());
     }
 
     #[tokio::test(start_paused = true)]
@@ -297,5 +313,9 @@ mod tests {
         assert_eq!(node.context.removal_delay(), limits::RETENTION_FREE_AFTER);
         tokio::time::advance(short / 2).await;
         assert_eq!(node.context.removal_delay(), short);
+        node.context.config.send_modify(|config| {
+            Arc::make_mut(config).cluster.ambiguous_durations = vec![("retention.free_after".into(), "0.5M".into())];
+        });
+        assert_eq!(node.context.removal_delay(), limits::RETENTION_FREE_AFTER);
     }
 }

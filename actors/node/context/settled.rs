@@ -134,9 +134,12 @@ impl Settings<'_> {
 
     /// A new cluster has no earlier settings to go by, and neither has one whose upgrade is unfinished.
     fn is_settled(&self, name: &str) -> bool {
-        let catalogue = self.cluster.catalogue();
-        matches!(catalogue.get::<RuleRecord>(name), Ok(Some(record)) if self.has_waited(record.value.since))
-            || catalogue.list::<RuleRecord>(SCHEDULE).next().is_none()
+        matches!(self.cluster.catalogue().get::<RuleRecord>(name), Ok(Some(record)) if self.has_waited(record.value.since))
+            || !self.has_records()
+    }
+
+    fn has_records(&self) -> bool {
+        self.cluster.catalogue().list::<RuleRecord>(SCHEDULE).next().is_some()
     }
 
     fn schedule_name(&self) -> String {
@@ -145,8 +148,14 @@ impl Settings<'_> {
         format!("{SCHEDULE}{:016x}", xxh3_64(text.as_bytes()))
     }
 
+    /// The schedule may have been edited for an upgrade, which shows in limits that were recorded without a clock.
     pub(crate) fn is_schedule_settled(&self) -> bool {
-        self.is_settled(&self.schedule_name())
+        let may_be_new = if self.cluster.version() < ClusterVersion::RECOVERY {
+            self.context.older_build_seen().is_some()
+        } else {
+            self.context.state.time().accepted_retention().is_some_and(|it| it.clock.is_none())
+        };
+        self.is_settled(&self.schedule_name()) && (self.has_records() || !may_be_new)
     }
 
     /// Like [`Self::rules`], but only for the records that every setting during the last wait would hide.
@@ -185,9 +194,13 @@ impl Settings<'_> {
         if self.cluster.version() < ClusterVersion::TIERING {
             return Ok(None);
         }
-        // An older build ignores the record. It may lead, so any node makes the record, and none watches the clock.
+        // An older build ignores the record. It may lead, so any node makes the record, and none watches the clock until the
+        // schedule is recorded after the upgrade.
         let is_upgraded = self.cluster.version() >= ClusterVersion::RECOVERY;
-        let watched = |next: AcceptedRetention| AcceptedRetention { clock: next.clock.filter(|_| is_upgraded), ..next };
+        let is_watched = is_upgraded
+            && (self.has_records()
+                || self.context.state.time().accepted_retention().is_none_or(|it| it.clock.is_some()));
+        let watched = |next: AcceptedRetention| AcceptedRetention { clock: next.clock.filter(|_| is_watched), ..next };
         let (wanted, now, delay) = (self.config.cluster.retention.limits(), self.context.now(), self.delay);
         let Some(recorded) = self.cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME)? else {
             // The limits of the older build are unknown, and the file may have been edited for the upgrade.
