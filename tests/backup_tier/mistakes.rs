@@ -129,6 +129,9 @@ async fn stores_move_only_to_complete_copies_and_deletes_follow_them() {
     copy_dir(&source.path("old-backups"), &source.path("backups"));
     std::os::unix::fs::symlink(source.path("old-backups"), source.path("alias")).unwrap();
     source.assert_refused(&["move", &old_backups, &url(&source.path("alias"))], "the same store").await;
+    let mut link = std::process::Command::new("cp");
+    assert!(link.arg("-rs").args([source.path("old-backups"), source.path("links")]).status().unwrap().success());
+    source.assert_refused(&["move", &old_backups, &url(&source.path("links"))], "the same store").await;
     source.assert_refused(&["move", &old_backups, &format!("{old_backups}/new")], "inside the original").await;
     // What the copy has gained is no leftover.
     source.back_up(1, "backups").await;

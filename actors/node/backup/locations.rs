@@ -254,7 +254,7 @@ pub async fn adopt(
     let accepts =
         |it: &&BackupLocation| is_scheduled(context, url) || !has_backups && it.other_writer(context).is_none();
     for writer in BackupLocation::of_members(&cluster, url).iter().filter(accepts) {
-        writer.ownership(context).adopt(None).await?;
+        writer.ownership(context).adopt(context.now()).await?;
     }
     if let Some(store) = store {
         BackupLocation::new(url, context.env.node).ownership(context).adopt_all(store.markers()).await?;

@@ -129,7 +129,13 @@ impl StorageHandle {
                 self.change(locations::record_origin(&self.context, cluster, url)?).await?;
             }
         }
-        Ownership::of_tier(&self.context).adopt(Some(&*store)).await?;
+        // A URL that is not recorded yet may still be corrected.
+        let ownership = Ownership::of_tier(&self.context);
+        if is_used {
+            ownership.adopt_and_mark(&*store).await?
+        } else {
+            ownership.adopt(self.now()).await?
+        }
         self.set_directory(TierDirectory { is_read_only: false, ..directory }).await
     }
 
@@ -194,10 +200,7 @@ impl StorageHandle {
             }
         }
         self.take_over(cluster, open, request).await?;
-        let ownership = Ownership::of_former_tier(&self.context, url, directory);
-        ownership.adopt(Some(&*store)).await?;
-        self.current_cluster().await?;
-        ownership.claim(&*store).await?;
+        Ownership::of_former_tier(&self.context, url, directory).adopt_and_mark(&*store).await?;
         self.change(former.replace(&FormerTier { adopted_at: Some(self.now()), ..former.value.clone() })).await
     }
 

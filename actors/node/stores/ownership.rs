@@ -214,11 +214,7 @@ impl<'a> Ownership<'a> {
                 }
                 continue;
             }
-            claim.adopt(Some(store)).await?;
-            self.context.current_cluster().await?;
-            if let Err(error) = claim.claim(store).await {
-                return claim.revoke().await.and(Err(error));
-            }
+            claim.adopt_and_mark(store).await?;
         }
         Ok(())
     }
@@ -302,14 +298,21 @@ impl<'a> Ownership<'a> {
         change_catalogue(self.context, command).await.map_err(OwnershipError::Catalogue)
     }
 
-    /// Makes whatever is at the URL this cluster's store. The next claim marks it.
-    pub async fn adopt(&self, store: Option<&dyn ObjectStore>) -> Result<(), OwnershipError> {
-        let (old, config, mut now) = (self.current_claim().await?, self.context.config(), self.context.now());
+    /// Makes `store` this cluster's, and marks it. Until then an empty mount point would pass for it, so a failure revokes the claim.
+    pub async fn adopt_and_mark(&self, store: &dyn ObjectStore) -> Result<(), OwnershipError> {
         // A clock that was ahead may have dated the last adoption, whose cluster may still be counting.
-        if let Some(store) = store {
-            let after = |marker: Marker| i64::try_from(marker.sequence.saturating_add(1 << 32)).unwrap_or(i64::MAX);
-            now = self.markers(store).await?.into_iter().map(after).fold(now, i64::max);
+        let after = |marker: Marker| i64::try_from(marker.sequence.saturating_add(1 << 32)).unwrap_or(i64::MAX);
+        self.adopt(self.markers(store).await?.into_iter().map(after).fold(self.context.now(), i64::max)).await?;
+        self.context.current_cluster().await?;
+        match self.claim(store).await {
+            Ok(()) => Ok(()),
+            Err(error) => self.revoke().await.and(Err(error)),
         }
+    }
+
+    /// Makes whatever is at the URL this cluster's store as of `now`. The next claim marks it.
+    pub async fn adopt(&self, now: i64) -> Result<(), OwnershipError> {
+        let (old, config) = (self.current_claim().await?, self.context.config());
         let (name, nonce) = (config.cluster.name.as_str(), self.context.env.random.next_u64());
         let new = StoreClaim::adopted(old.as_ref().map(|old| &old.value), name, now, nonce);
         self.replace(old.as_ref(), &new).await

@@ -37,6 +37,14 @@ async fn was_used(original: &dyn ObjectStore, copy: &dyn ObjectStore) -> Outcome
     Ok(sequences(copy.list(MARKERS_DIR.to_owned()).await?).iter().any(is_later))
 }
 
+/// Returns true for a directory with a symbolic link in place of each file.
+async fn has_links(store: &dyn ObjectStore, url: &BackupStoreUrl) -> Outcome<bool> {
+    let marker = store.list(MARKERS_DIR.to_owned()).await?.pop();
+    let Some((dir, marker)) = url.as_str().strip_prefix("file://").zip(marker) else { return Ok(false) };
+    let path = Path::new(dir).join(MARKERS_DIR).join(marker);
+    Ok(tokio::task::spawn_blocking(move || path.is_symlink()).await.unwrap_or(false))
+}
+
 /// Fails if a directory differs from its copy, whose surplus may be erased records, unless the copy was used.
 ///
 /// In a tier, the `listed` bundles are needed, and may have been repaired in the copy. In a backup store, everything is.
@@ -95,7 +103,7 @@ impl StorageHandle {
         }
         let found = timeout(limits::TIER_REQUEST_DEADLINE, original.get(probe.clone())).await;
         copy.delete(probe).await?;
-        if matches!(found, Ok(Ok(_))) {
+        if matches!(found, Ok(Ok(_))) || has_links(copy, url).await? {
             return Err(Refused(format!(
                 "{url} is not a copy, but the same store under another name. Keep the old URL, or first remove the link or mount there"
             )));

@@ -431,7 +431,7 @@ async fn a_restored_cluster_notices_that_the_store_of_its_backup_has_lost_its_de
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_attached_tier_is_not_adopted_while_it_is_unmounted_but_despite_a_marker_from_the_future() {
+async fn an_attached_tier_is_not_adopted_while_it_is_unmounted_or_unwritable_but_despite_a_marker_from_the_future() {
     let mut source = Source::start(1, "1h").await;
     source.wait_until_attachable("40 records").await;
     source.lose_and_attach().await;
@@ -443,6 +443,13 @@ async fn an_attached_tier_is_not_adopted_while_it_is_unmounted_but_despite_a_mar
     let marker = files(&mount.join("owners"), "").remove(0);
     let ahead = Marker { sequence: (now() + 365 * DAY).cast_unsigned(), nonce: 1 };
     fs::copy(&marker, marker.with_file_name(ahead.to_string())).unwrap();
+    // No marker can be written through a dangling link.
+    let markers = marker.parent().unwrap();
+    fs::rename(markers, &share).unwrap();
+    std::os::unix::fs::symlink(source.path("nowhere"), markers).unwrap();
+    source.change_store(&["adopt", &url(&mount)]).await.unwrap_err();
+    fs::remove_file(markers).unwrap();
+    fs::rename(&share, markers).unwrap();
     source.change_store(&["adopt", &url(&mount)]).await.unwrap();
     source.world.run(&["tier", "repair", &url(&mount), "--node", &source.world.url(1)]).await;
 }
