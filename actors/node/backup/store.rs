@@ -147,7 +147,7 @@ impl BackupStore {
         &self.objects
     }
 
-    pub(crate) async fn is_unused(&self) -> Result<bool, StoreError> {
+    pub async fn is_unused(&self) -> Result<bool, StoreError> {
         for dir in [MARKERS_DIR, BACKUPS, RECOVERIES] {
             if !self.objects.list(dir).await?.is_empty() {
                 return Ok(false);

@@ -241,3 +241,42 @@ async fn a_delete_names_a_backup_whose_last_attempt_uploaded_nothing() {
     let status = ["delete", "status", &source.delete_marked().await, "--node", &source.world.url(1)];
     assert!(source.world.run(&status).await.contains(failed.file_stem().unwrap().to_str().unwrap()));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_refuses_a_backup_whose_later_delete_the_store_has_lost() {
+    let (source, target) = tokio::join!(Source::start(1, "0s"), TestCluster::start(1, ""));
+    let ((id, _), request) = (source.back_up(1, "backups").await, source.delete_marked().await);
+    source.wait_for_request("the request is done", is_done).await;
+    source.back_up(1, "backups").await;
+    fs::remove_dir_all(source.path("backups/deletes")).unwrap();
+    let (store, node) = (url(&source.path("backups")), target.url(1));
+    let restore = ["restore", "--from", &store, "--to", &node, "--backup", &id];
+    assert!(run_failing(&restore, &[]).await.contains(&format!("brings their records back: {request}")));
+    run_ok(&restore[..5], &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_restore_still_names_a_delete_that_its_target_made_meanwhile() {
+    let mut source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    source.world = TestCluster::start(1, "").await;
+    let (store, node) = (url(&source.path("backups")), source.world.url(1));
+    let restore = ["restore", "--from", &store, "--to", &node];
+    run_ok(&restore, &[]).await;
+    let request = source.delete_marked().await;
+    assert!(!format!("{:?}", source.world.command(&restore).await).contains(&request));
+    source.world.forget_restore_progress().await;
+    assert!(run_failing(&restore, &[]).await.contains(&request));
+    assert!(format!("{:?}", source.world.command(&restore).await).contains(&request));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_loss_can_be_accepted_although_every_backup_has_failed() {
+    let source = Source::start(1, "1h").await;
+    fs::remove_file(files(&source.path("tier"), ".blocks").remove(0)).unwrap();
+    source.refused_backup().await;
+    let ([tier, store], node) = (["tier", "backups"].map(|name| url(&source.path(name))), source.world.url(1));
+    let repaired =
+        run_ok(&["tier", "repair", &tier, "--from", &store, "--node", &node, "--accept-data-loss"], &[]).await;
+    assert!(repaired.contains("gave up at most 40 records"), "{repaired}");
+}

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::RestoreTarget;
 use crate::commands::storage::backup::saved_deletes;
+use crate::output::escape::escaped;
 
 /// What to do with the requests of another cluster that has the same records. Only the operator knows whether it replaced the original or
 /// was a copy for a test.
@@ -58,6 +59,29 @@ impl<'a> Requests<'a> {
         let source = saved_deletes(store, manifest.cluster()).await?;
         let target = target.history().await?.unwrap_or_default().deletes;
         Ok(Self { manifest, source, relatives, saved_by_target, target })
+    }
+
+    /// Fails if the store lacks a request that the cluster finished between this backup and its newest one, unless there is a `choice`.
+    pub(super) async fn check_complete(&self, store: &BackupStore, choice: Option<LaterDeletes>) -> Result<()> {
+        let newest = store.newest(self.manifest.cluster()).await?.filter(|newest| newest.began > self.manifest.began);
+        let Some((own, newest)) = self.manifest.history.as_ref().zip(newest.and_then(|it| it.history)) else {
+            return Ok(());
+        };
+        let (saved, mut missing) = (self.ids(), newest.inherited_deletes);
+        missing.retain(|id| !saved.contains(id) && !own.inherited_deletes.contains(id));
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let why = format!(
+            "the store lacks these delete requests, so this backup brings their records back: {}",
+            escaped(&missing.join(", "))
+        );
+        ensure!(
+            choice.is_some(),
+            "{why}. Restore the newest backup, or replace `deletes/` from a copy of the store. To go on, pass `--later-deletes ignore`"
+        );
+        eprintln!("warning: {why}");
+        Ok(())
     }
 
     /// Returns the ids of the requests that the restore obeys, and the records that they delete.

@@ -135,6 +135,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     }
     let target = RestoreTarget { client, cluster, backup: manifest.id.clone() };
     let mut requests = Requests::read(&store, &manifest, &target).await?;
+    requests.check_complete(&store, args.later_deletes).await?;
     let (ids, deletions) = requests.compile(args.later_deletes)?;
     let mut progress = match target.saved_progress(&store).await? {
         Some(saved) => resume(saved, cluster, args.accept_duplicates)?,
@@ -165,8 +166,11 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     if progress.finished {
         let rest = describe_rest(&progress, saved.as_ref());
         say!("backup {} was already restored into this cluster; {rest}", manifest.id)?;
+        if progress.lost > 0 {
+            eprintln!("warning: it gave up {} records; only a new cluster can get them", progress.lost);
+        }
         // The target's later requests have found the restored records.
-        requests.target.clear();
+        requests.target.retain(|saved| saved.request.created <= progress.updated);
         if let Some(missed) = requests.missed(&progress, &requests, args.later_deletes) {
             eprintln!(
                 "warning: the restore did not apply these delete requests; repeat each here, unless you have:\n{missed}"

@@ -89,7 +89,8 @@ impl Stores {
                 return Ok(true);
             }
         }
-        Ok(false)
+        // Every backup may have failed on the lost object. A mount point has no markers.
+        Ok(is_known && !backups.is_unused().await?)
     }
 
     async fn own_manifest(&self, backups: &BackupStore, id: &str) -> Result<Option<BackupManifest>> {
