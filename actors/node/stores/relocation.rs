@@ -230,7 +230,14 @@ impl StorageHandle {
             &format!("first set `tier.url` to {to}"),
         )
         .await?;
-        let (copy, advice) = (context.env.stores.open(to.to_string(), false).await?, "copy everything again");
+        let copy = context.env.stores.open(to.to_string(), false).await?;
+        let checked = Ownership::of_tier(context).check(&*copy).await;
+        let advice = if matches!(checked, Err(OwnershipError::NotOwned { why: NotOwned::UsedByCopy, .. })) {
+            "it is newer than these data directories, so do not overwrite it. Get the newer ones back, or make a new cluster with \
+             `millpond store attach`"
+        } else {
+            "copy everything again"
+        };
         self.check_complete(&*copy, to.as_str(), advice).await?;
         let (directory, mut is_compared) = (self.directory()?.id.to_string(), false);
         if let Ok(original) = context.tier.store().await
@@ -244,7 +251,7 @@ impl StorageHandle {
                     .await?;
             }
         }
-        match Ownership::of_tier(context).check(&*copy).await {
+        match checked {
             Err(OwnershipError::NotOwned { why: NotOwned::Unmarked | NotOwned::Outdated, .. }) => {
                 return Err(Refused(format!("{to} lacks objects in the directory `owners`; {advice}")));
             }

@@ -465,3 +465,16 @@ async fn the_erased_records_in_an_older_copy_of_the_tier_are_not_offered_as_miss
     fs::rename(source.path("snapshot"), source.path("tier")).unwrap();
     source.assert_refused(&["adopt", &url(&source.path("tier"))], "would bring those back").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_rollback_to_before_a_move_the_newer_tier_is_not_taken_for_an_incomplete_copy() {
+    let mut source = Source::start(1, "0s").await;
+    let [old, new] = ["tier", "new-tier"].map(|name| url(&source.path(name)));
+    source.restart(|data, settings| keep_copy(data, settings.replace(&old, &new))).await;
+    copy_dir(&source.path("tier"), &source.path("new-tier"));
+    source.change_store(&["move", &old, &new]).await.unwrap();
+    source.delete_marked().await;
+    source.wait_for_request("the request is done", is_done).await;
+    source.restart(roll_back).await;
+    source.assert_refused(&["move", &old, &new], "do not overwrite it").await;
+}

@@ -1,10 +1,10 @@
-//! Chooses the backup to restore if none is named.
+//! Finds the newest backups: the one to restore if none is named, and those that know what happened after it.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail, ensure};
 use millpond_actors::backup::store::{BackupStore, BackupStoreError};
-use millpond_core::backup::BackupManifest;
+use millpond_core::backup::{BackupHistory, BackupManifest};
 use millpond_core::id::ClusterId;
 
 use crate::commands::{now, pluralize};
@@ -55,4 +55,13 @@ pub(super) async fn unambiguous(
     let mut lines: Vec<String> = candidates.values().map(describe).collect();
     lines.sort_unstable();
     bail!("the store has backups of several clusters; choose one. The newest of each:\n{}", lines.join("\n"))
+}
+
+/// Returns what the newest backups of a cluster and of its relatives say of their past.
+pub(super) async fn newest_histories(store: &BackupStore, cluster: ClusterId) -> Result<Vec<BackupHistory>> {
+    let mut histories = Vec::new();
+    for cluster in store.lineage().await?.relatives(cluster).into_iter().chain([cluster]) {
+        histories.extend(store.newest(cluster).await?.and_then(|newest| newest.history));
+    }
+    Ok(histories)
 }

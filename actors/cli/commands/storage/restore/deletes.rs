@@ -11,6 +11,7 @@ use millpond_core::query::deletion::Deletion;
 use serde::Serialize;
 
 use super::RestoreTarget;
+use super::choice::newest_histories;
 use crate::commands::storage::backup::saved_deletes;
 use crate::output::escape::escaped;
 
@@ -61,26 +62,39 @@ impl<'a> Requests<'a> {
         Ok(Self { manifest, source, relatives, saved_by_target, target })
     }
 
-    /// Fails if the store lacks a request that the cluster finished between this backup and its newest one, unless there is a `choice`.
+    /// Fails if the store lacks a request that the newest backup of this or a related cluster names as finished, unless that is ignored.
     pub(super) async fn check_complete(&self, store: &BackupStore, choice: Option<LaterDeletes>) -> Result<()> {
-        let newest = store.newest(self.manifest.cluster()).await?.filter(|newest| newest.began > self.manifest.began);
-        let Some((own, newest)) = self.manifest.history.as_ref().zip(newest.and_then(|it| it.history)) else {
-            return Ok(());
-        };
-        let (saved, mut missing) = (self.ids(), newest.inherited_deletes);
-        missing.retain(|id| !saved.contains(id) && !own.inherited_deletes.contains(id));
-        if missing.is_empty() {
-            return Ok(());
+        let (saved, manifest, mut lost) = (self.ids(), self.manifest, BTreeSet::new());
+        for history in newest_histories(store, manifest.cluster()).await? {
+            lost.extend(history.inherited_deletes);
         }
-        let why = format!(
-            "the store lacks these delete requests, so this backup brings their records back: {}",
-            escaped(&missing.join(", "))
-        );
-        ensure!(
-            choice.is_some(),
-            "{why}. Restore the newest backup, or replace `deletes/` from a copy of the store. To go on, pass `--later-deletes ignore`"
-        );
-        eprintln!("warning: {why}");
+        let inherited = manifest.history.as_ref().map_or(&[][..], |history| &history.inherited_deletes);
+        lost.retain(|id| !saved.contains(id) && !inherited.contains(id));
+        // An open request may have been cancelled, and an older backup does not say which ones preceded it.
+        let open = manifest.deletes.iter().flat_map(|deletes| &deletes.pending);
+        let mut doubtful: BTreeSet<_> =
+            open.filter(|id| !saved.contains(*id) && !lost.contains(*id)).cloned().collect();
+        if manifest.history.is_none() {
+            doubtful.append(&mut lost);
+        }
+        let listed = |ids: &BTreeSet<String>| escaped(&Vec::from_iter(ids.iter().map(String::as_str)).join(", "));
+        if !doubtful.is_empty() {
+            eprintln!(
+                "warning: the store lacks these delete requests; repeat any that was neither cancelled nor finished before this backup: {}",
+                listed(&doubtful)
+            );
+        }
+        if !lost.is_empty() {
+            let why = format!(
+                "the store lacks these delete requests, so this backup brings their records back: {}",
+                listed(&lost)
+            );
+            ensure!(
+                choice == Some(LaterDeletes::Ignore),
+                "{why}. Restore a newer backup, or replace `deletes/` from a copy of the store. To go on, pass `--later-deletes ignore`"
+            );
+            eprintln!("warning: {why}");
+        }
         Ok(())
     }
 

@@ -13,6 +13,7 @@ use millpond_core::id::ClusterId;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use super::choice::newest_histories;
 use super::{RestoreTarget, refusal};
 use crate::cluster::Request;
 use crate::commands::now;
@@ -69,11 +70,8 @@ impl RestoreTarget {
         drops_by_size: bool,
     ) -> Result<RestoreProgress> {
         let shards = self.client.json::<Vec<IgnoredAny>>(&Request::get("/api/v1/shards")).await?.len();
-        let source = ClusterId(origin.cluster);
-        for cluster in store.lineage().await?.relatives(source).into_iter().chain([source]) {
-            let history = store.newest(cluster).await?.and_then(|newest| newest.history);
-            origin.later_stores.extend(history.unwrap_or_default().backup_stores);
-        }
+        let histories = newest_histories(store, ClusterId(origin.cluster)).await?;
+        origin.later_stores = histories.into_iter().flat_map(|history| history.backup_stores).collect();
         let origin = self.history().await?.map(|_| origin);
         let keeps_partitions = origin.as_ref().is_some_and(|origin| origin.ends.len() == shards);
         let new =
