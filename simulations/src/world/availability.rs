@@ -35,6 +35,10 @@ impl Simulation {
         // A node that leads nothing would prove little.
         nodes.sort_by_key(|node| led_group(node).is_none());
         let (Some(fault), [sick, other, ..]) = (case.lasting, &nodes[..]) else { return };
+        // Both ends of a link are sick, and a shard needs a replica elsewhere. In seed 5485512, its only one is at the other end.
+        if matches!(fault, LastingFault::BrokenLink { .. }) && !membership::can_tolerate_loss(&self.nodes, other) {
+            return;
+        }
         // Below this version, nodes announce no health.
         if cluster.version() < ClusterVersion::ACCESS
             || !membership::can_tolerate_loss(&self.nodes, sick)
