@@ -99,7 +99,7 @@ impl TokenAndRateLimitModel {
         let (known, latest) = (self.state(), membership::latest(nodes));
         let members = nodes.iter().filter(|node| membership::state(&latest, node).is_some());
         members.filter_map(|node| Some((node.id, node.up()?))).find_map(|(id, up)| {
-            let cluster = up.context.state.cluster().borrow().clone();
+            let cluster = up.context.state.cluster().current();
             cluster.id()?;
             known.tokens.iter().find_map(|(token, (revoked, _))| {
                 contradiction(id, *token, *revoked, &cluster.access().authenticate(&hash(*token), 1))
@@ -117,7 +117,7 @@ impl TokenAndRateLimitModel {
                 let (node_state, hash) = (&up.context.state, hash(*token));
                 let authenticated = node_state.freshness().identify(&hash, 1);
                 let is_unaware = *revoked == RevocationState::Yes
-                    && node_state.cluster().borrow().access().authenticate(&hash, 1).is_ok();
+                    && node_state.cluster().current().access().authenticate(&hash, 1).is_ok();
                 if is_unaware && authenticated == Err(AccessError::StaleClusterState) {
                     observed.saw("revoked token refused by a stale node");
                 }
@@ -160,7 +160,7 @@ pub(crate) async fn run_limited_tenant(
         let Some(since) = access_model.state().limited_since else { continue };
         let Some((id, up)) = Some(dice.pick(&nodes)).and_then(|node| Some((node.id, node.up()?))) else { continue };
         let node_state = &up.context.state;
-        let members = node_state.cluster().borrow().members().len();
+        let members = node_state.cluster().current().members().len();
         let Some(rate) = node_state.tenants().limits(TENANT).rate() else { continue };
         if 2 * node_state.peers().supported_versions().len() <= members {
             continue;

@@ -88,7 +88,7 @@ impl Erasure {
 
     fn any_running_node(&self, rng: &mut SimRng) -> Option<&Arc<SimNode>> {
         let is_member =
-            |node: &&Arc<SimNode>| node.up().is_some_and(|up| up.context.state.cluster().borrow().id().is_some());
+            |node: &&Arc<SimNode>| node.up().is_some_and(|up| up.context.state.cluster().current().id().is_some());
         let running: Vec<&Arc<SimNode>> = self.nodes.iter().filter(is_member).collect();
         (!running.is_empty()).then(|| *rng.pick(&running))
     }

@@ -275,7 +275,7 @@ impl SimNode {
     /// Returns the newest cluster state that this node has applied, including before restarts.
     pub fn latest_cluster(&self) -> Arc<ClusterState> {
         let state = self.state();
-        let now = state.up.as_ref().map(|up| Arc::clone(&up.context.state.cluster().borrow()));
+        let now = state.up.as_ref().map(|up| up.context.state.cluster().current());
         now.into_iter()
             .chain([Arc::clone(&state.latest_cluster)])
             .max_by_key(|known| known.applied())

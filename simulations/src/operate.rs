@@ -187,7 +187,7 @@ impl SimulatedOperators {
         let cluster_versions = node_state.peers().supported_versions();
         let unheard =
             |node: &Arc<SimNode>| node.is_older() && cluster_versions.get(&node.id) > Some(&node.older_version);
-        let upgrade = node_state.cluster().borrow().upgrade_status(&cluster_versions);
+        let upgrade = node_state.cluster().current().upgrade_status(&cluster_versions);
         if upgrade.blocking_nodes.is_empty() && !self.nodes.iter().any(unheard) {
             self.is_finishing_upgrade.store(true, Ordering::Relaxed);
             Ok(ClusterCommand::RaiseLevel { level: upgrade.newest })
@@ -291,7 +291,7 @@ impl SimulatedOperators {
 }
 
 fn is_member(up: &RunningNode) -> bool {
-    up.context.state.cluster().borrow().id().is_some()
+    up.context.state.cluster().current().id().is_some()
 }
 
 /// Returns the node at index `pick`, modulo the number of nodes.

@@ -322,7 +322,7 @@ impl Simulation {
         let cluster = membership::latest(&self.nodes);
         for node in self.intact_members(&cluster) {
             let Some(up) = node.up() else { return Some(format!("node {} is down", node.id)) };
-            let (knows, latest) = (up.context.state.cluster().borrow().applied(), cluster.applied());
+            let (knows, latest) = (up.context.state.cluster().current().applied(), cluster.applied());
             if knows != latest {
                 return Some(format!(
                     "node {} has applied metadata up to {knows}, but the latest is {latest}",

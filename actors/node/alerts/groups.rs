@@ -173,7 +173,7 @@ impl AlertsHandle {
             Some(stored) if !is_visible(&stored.value.group.selector, selector) => Err(GroupError::OtherAuthor),
             stored => Ok(stored.as_ref().map(Versioned::remove)),
         };
-        let cluster = self.context.state.cluster().borrow().clone();
+        let cluster = self.context.state.cluster().current();
         update_catalogue(&self.context, cluster, decide).await.map(drop)
     }
 }

@@ -95,7 +95,7 @@ impl AlertsHandle {
         (start, end): (i64, i64),
         limit: u32,
     ) -> Result<AlertHistory, RuleFailure> {
-        let catalogue = self.context.state.cluster().borrow().catalogue().clone();
+        let catalogue = self.context.state.cluster().current().catalogue().clone();
         let table = self.table(&catalogue).await?;
         let event = move |record: &ResultRecord| {
             let entry = HistoryEntry::of(record)?;

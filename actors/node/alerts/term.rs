@@ -77,7 +77,7 @@ impl Term {
     }
 
     pub(super) fn catalogue(&self) -> Catalogue {
-        self.alerts.context.state.cluster().borrow().catalogue().clone()
+        self.alerts.context.state.cluster().current().catalogue().clone()
     }
 
     pub(super) fn metrics(&self) -> Arc<AlertMetrics> {

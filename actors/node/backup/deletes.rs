@@ -76,7 +76,7 @@ impl DeleteSaver {
 }
 
 fn versions(context: &NodeContext) -> Versions {
-    let cluster = context.state.cluster().borrow();
+    let cluster = context.state.cluster().current();
     let catalogue = cluster.catalogue();
     let stores = catalogue.version::<BackupLocation>().max(catalogue.version::<OriginStore>());
     (catalogue.version::<DeleteRequest>(), stores, cluster.version(), ancestors(catalogue).map_or(0, |all| all.len()))
@@ -137,7 +137,7 @@ async fn has_open_requests(context: &NodeContext, store: &BackupStore) -> Result
 }
 
 async fn saved_requests(context: &NodeContext, store: &BackupStore) -> Result<Vec<SavedDelete>, String> {
-    let Some(id) = context.state.cluster().borrow().id() else { return Ok(Vec::new()) };
+    let Some(id) = context.state.cluster().current().id() else { return Ok(Vec::new()) };
     Ok(store.saved_deletes(id).await.map_err(|error| error.to_string())?.into_iter().flatten().collect())
 }
 
@@ -177,7 +177,7 @@ async fn settle_inherited(
 
 /// Removes the ancestors' requests that this cluster has applied, once no backup needs them. Their own clusters may be gone.
 pub(super) async fn forget_inherited(context: &NodeContext, store: &BackupStore) -> Result<(), BackupRunError> {
-    let catalogue = context.state.cluster().borrow().catalogue().clone();
+    let catalogue = context.state.cluster().current().catalogue().clone();
     let applied = inherited_delete_ids(&catalogue)?;
     for ancestor in ancestors(&catalogue)? {
         let saved = store.saved_deletes(ancestor).await?.into_iter().flatten();
@@ -270,7 +270,7 @@ async fn read_all<F: Future<Output = Result<BackupManifest, BackupStoreError>>>(
 /// # Errors
 /// Fails if a store cannot be read within `BACKUP_HOLDERS_DEADLINE`.
 pub async fn backups_holding(context: &NodeContext, ids: &[String]) -> Result<BTreeMap<String, Vec<String>>, String> {
-    let (_, requests) = requests_of(&context.state.cluster().borrow())?;
+    let (_, requests) = requests_of(&context.state.cluster().current())?;
     let wanted = requests.into_iter().filter(|request| ids.contains(&request.name));
     let requests: Vec<_> = wanted.map(|request| (request.name, request.version)).collect();
     let stores =
@@ -312,7 +312,7 @@ pub(super) async fn holders_here(
     url: &BackupStoreUrl,
     requests: &[(String, RaftIndex)],
 ) -> Result<Vec<Vec<String>>, String> {
-    let state = context.state.cluster().borrow().clone();
+    let state = context.state.cluster().current();
     let (cluster, (_, known)) = (state.id().ok_or("the cluster has not formed yet")?, requests_of(&state)?);
     // A store that is only readable does not know them.
     let ancestors = ancestors(state.catalogue()).map_err(|error| error.to_string())?;

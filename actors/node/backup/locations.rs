@@ -80,18 +80,18 @@ impl BackupLocation {
 
     /// Returns the other node that must access the store. The directory of a removed node is looked for on this one.
     pub(super) fn other_writer(&self, context: &NodeContext) -> Option<NodeId> {
-        let cluster = context.state.cluster().borrow();
+        let cluster = context.state.cluster().current();
         self.node.filter(|node| *node != context.env.node && cluster.current_nodes().any(|current| current == *node))
     }
 
     pub(super) fn is_recorded(&self, context: &NodeContext) -> bool {
-        recorded(&context.state.cluster().borrow()).is_ok_and(|all| all.iter().any(|other| other.value == *self))
+        recorded(&context.state.cluster().current()).is_ok_and(|all| all.iter().any(|other| other.value == *self))
     }
 
     /// Fails unless this cluster owns the store. One that it used before cluster version 11 has no marker, but must have a backup.
     pub(crate) async fn check(&self, context: &NodeContext, store: &BackupStore) -> Result<(), OwnershipError> {
         let (ownership, config, cluster) =
-            (self.ownership(context), context.config(), context.state.cluster().borrow().clone());
+            (self.ownership(context), context.config(), context.state.cluster().current());
         // All nodes must share the directory of the schedule.
         let is_scheduled = is_scheduled(context, &self.url);
         let origins = origins(&cluster, &self.url)?;
@@ -137,7 +137,7 @@ fn origins(cluster: &ClusterState, url: &BackupStoreUrl) -> Result<Vec<Versioned
 
 /// Returns the known stores and that of the schedule, which may have backups from before cluster version 7.
 pub(super) fn all(context: &NodeContext) -> Result<Vec<BackupLocation>, CatalogueError> {
-    let cluster = context.state.cluster().borrow().clone();
+    let cluster = context.state.cluster().current();
     let mut all: Vec<BackupLocation> = recorded(&cluster)?.into_iter().map(|location| location.value).collect();
     let scheduled = context.config().cluster.backup.as_ref().map(|schedule| schedule.url.clone());
     for url in known_urls(&cluster)?.into_iter().chain(scheduled) {
@@ -151,7 +151,7 @@ pub(super) fn all(context: &NodeContext) -> Result<Vec<BackupLocation>, Catalogu
 /// Opens one of [`all`] stores. The directory of a recorded one must exist: an empty replacement would hide its backups.
 pub(super) async fn open(context: &NodeContext, url: &BackupStoreUrl) -> Result<BackupStore, String> {
     let is_recorded =
-        recorded_urls(&context.state.cluster().borrow()).map_err(|error| error.to_string())?.contains(url);
+        recorded_urls(&context.state.cluster().current()).map_err(|error| error.to_string())?.contains(url);
     open_store(context, url.clone(), is_scheduled(context, url) && !is_recorded)
         .await
         .map_err(|error| error.to_string())
@@ -184,7 +184,7 @@ pub(super) async fn mark(
         let is_new = recorded(&cluster).map(|all| all.iter().all(|other| other.value != location));
         ready(is_new.map(|is_new| is_new.then(|| record_command(url, writer))))
     };
-    let cluster = context.state.cluster().borrow().clone();
+    let cluster = context.state.cluster().current();
     Ok(update_catalogue(context, cluster, decide).await.map(drop)?)
 }
 
@@ -284,7 +284,7 @@ pub(super) async fn expect_backup(
     backup: &str,
     is_source: bool,
 ) -> Result<(), OwnershipError> {
-    let own = context.state.cluster().borrow().id().map(|id| id.to_string()).unwrap_or_default();
+    let own = context.state.cluster().current().id().map(|id| id.to_string()).unwrap_or_default();
     let mut writers = BackupLocation::of_members(&*context.current_cluster().await?, url);
     writers.retain(|it| it.node.is_some_and(|node| node == context.env.node || is_scheduled(context, url)));
     for claim in writers.iter().map(|writer| writer.ownership(context)).filter(|claim| !claim.is_unclaimed()) {
@@ -309,7 +309,7 @@ pub(crate) async fn is_current_copy(
     url: &BackupStoreUrl,
     copy: &BackupStore,
 ) -> Result<bool, OwnershipError> {
-    let locations = recorded(&context.state.cluster().borrow())?;
+    let locations = recorded(&context.state.cluster().current())?;
     for location in locations.iter().filter(|location| location.value.url == *url) {
         if !location.value.ownership(context).is_current_in(copy.markers()).await? {
             return Ok(false);

@@ -112,7 +112,7 @@ impl BackupHandle {
 
     /// Returns this node's backup status.
     pub fn report(&self) -> BackupReport {
-        let cluster = self.context.state.cluster().borrow().id();
+        let cluster = self.context.state.cluster().current().id();
         let retention = Some(retention_report(retention_entry(&self.context.strictest_retention())));
         BackupReport { cluster: cluster.map(|cluster| cluster.to_string()), retention, ..self.report.borrow().clone() }
     }
@@ -200,7 +200,7 @@ impl BackupActor {
             return Err(BeginBackupError::AlreadyRunning(running.job.id.clone()));
         }
         let context = self.context().clone();
-        let cluster = context.state.cluster().borrow().id().ok_or(BeginBackupError::NotFormed)?;
+        let cluster = context.state.cluster().current().id().ok_or(BeginBackupError::NotFormed)?;
         let began = context.now();
         let random = u32::try_from(context.env.random.next_u64() >> 32).expect("the upper half of a u64 fits in a u32");
         let job =
@@ -261,7 +261,7 @@ impl BackupActor {
         let context = self.context().clone();
         let metadata = context.state.shards().status(ShardId::METADATA);
         let leads = metadata.is_some_and(|report| report.role == RaftRole::Leader);
-        let cluster = context.state.cluster().borrow().id();
+        let cluster = context.state.cluster().current().id();
         let (Some(schedule), Some(cluster), true) = (&context.config().cluster.backup, cluster, leads) else {
             self.newest = NewestBackupTime::Unknown;
             return;
@@ -291,7 +291,7 @@ impl BackupActor {
         self.myself.cast_when(async move {
             let look = async {
                 // A store that came from another URL is checked, marked and recorded only by a backup, so one is due.
-                let state = context.state.cluster().borrow().clone();
+                let state = context.state.cluster().current();
                 let is_known = locations::known_urls(&state).is_ok_and(|known| known.contains(&url));
                 let is_new = !is_known && state.version() >= ClusterVersion::RECOVERY;
                 let newest = locations::open_store(&context, url, true).await?.newest(cluster).await?;

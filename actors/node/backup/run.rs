@@ -194,7 +194,7 @@ pub(super) async fn run(
         manifest.shards = back_up_shards(context, store, &manifest, job.is_full, progress).await?;
         manifest.ended = context.now();
         follow_metadata(context).await?;
-        let cluster = context.state.cluster().borrow().clone();
+        let cluster = context.state.cluster().current();
         let access = BackupAccess::of(&cluster)?;
         if cluster.version() >= ClusterVersion::RECOVERY {
             manifest.history = Some(history(context, &cluster, &manifest)?);
@@ -576,7 +576,7 @@ impl BackupSourceNode<'_> {
         tracing::warn!(%shard, node = node.0, from, to, reason = %why, "segment is damaged on the leader; trying other replicas");
         self.request_scrub(Offset(from)).await;
         let replica_nodes: BTreeSet<NodeId> =
-            self.context.state.cluster().borrow().replica_locations(shard).into_values().collect();
+            self.context.state.cluster().current().replica_locations(shard).into_values().collect();
         let others: Vec<NodeId> = replica_nodes.into_iter().filter(|home| *home != node).collect();
         let mut reasons = vec![format!("offsets {from} to {to} on node {node}: {why}")];
         for node in &others {

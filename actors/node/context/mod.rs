@@ -107,12 +107,12 @@ impl NodeContext {
         timeout(limits::SHARD_COMMAND_DEADLINE, self.state.freshness().catch_up())
             .await
             .map_err(|_| MetadataUnreachable)?;
-        Ok(self.state.cluster().borrow().clone())
+        Ok(self.state.cluster().current())
     }
 
     /// Returns a time before which this node's replicas have every acknowledged record, if it knows one.
     pub fn replicas_as_of(&self) -> Option<i64> {
-        let cluster = self.state.cluster().borrow().clone();
+        let cluster = self.state.cluster().current();
         self.state.recency().as_of(&cluster, self.env.node, self.data_dir_id)
     }
 

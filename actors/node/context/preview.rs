@@ -22,7 +22,7 @@ pub async fn logged_cluster(state: &NodeState) -> Result<Arc<ClusterState>, Prev
 
 /// Returns a shard's records as of the end of this node's Raft log.
 pub async fn logged_view(state: &NodeState, shard: ShardId) -> Result<ShardView, PreviewRefusal> {
-    if !state.cluster().borrow().replica_locations(shard).values().any(|node| *node == state.node) {
+    if !state.cluster().current().replica_locations(shard).values().any(|node| *node == state.node) {
         return Err(PreviewRefusal::Incomplete);
     }
     match preview(state, shard).await? {

@@ -44,7 +44,7 @@ impl NodeContext {
 
     /// Returns the connected members whose retention settings are not this node's, as text, if there are any.
     pub(crate) fn nodes_with_other_retention(&self) -> Option<String> {
-        let (own, cluster) = (self.retention_fingerprint(), self.state.cluster().borrow().clone());
+        let (own, cluster) = (self.retention_fingerprint(), self.state.cluster().current());
         let differs = |node: &NodeId| self.state.peers().retention(*node).is_some_and(|theirs| theirs != own);
         let nodes: Vec<_> = cluster.current_nodes().filter(differs).map(|node| format!("node {}", node.0)).collect();
         (!nodes.is_empty()).then(|| nodes.join(" and "))
@@ -109,7 +109,7 @@ impl NodeContext {
     }
 
     fn unfinished_restores(&self) -> impl Iterator<Item = RestoreProgress> + use<> {
-        let restores = self.state.cluster().borrow().catalogue().all::<RestoreProgress>().unwrap_or_default();
+        let restores = self.state.cluster().current().catalogue().all::<RestoreProgress>().unwrap_or_default();
         restores.into_iter().map(|restore| restore.value).filter(|restore| !restore.finished)
     }
 
@@ -292,7 +292,7 @@ mod tests {
         context.state.peers().set_supported_version(NodeId(2), ClusterVersion::TIERING);
         assert_eq!(waits(), (true, true));
 
-        let mut cluster = ClusterState::clone(&context.state.cluster().borrow());
+        let mut cluster = ClusterState::clone(&context.state.cluster().current());
         cluster.apply(RaftIndex(4), &ClusterCommand::RaiseLevel { level: ClusterVersion::RECOVERY }.encode()).unwrap();
         context.state.cluster().publish(Arc::new(cluster.clone()));
         let record = context.settings().changes(Recorder::Leader).unwrap().remove(0);

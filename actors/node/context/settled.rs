@@ -81,7 +81,7 @@ pub(crate) struct Settings<'a> {
 
 impl NodeContext {
     pub(crate) fn settings(&self) -> Settings<'_> {
-        let cluster = self.state.cluster().borrow().clone();
+        let cluster = self.state.cluster().current();
         Settings { context: self, config: self.config(), cluster, delay: self.removal_delay() }
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct Coordinator {
 impl Job for Coordinator {
     async fn run(&mut self, worker: &Worker) -> bool {
         self.started.get_or_insert_with(Instant::now);
-        let cluster = worker.context().state.cluster().borrow().clone();
+        let cluster = worker.context().state.cluster().current();
         let is_active = worker.leads(ShardId::METADATA) && cluster.version() >= ClusterVersion::TIERING;
         let error = if is_active {
             let advanced = self.advance_all(worker, &cluster).await;
@@ -61,7 +61,7 @@ impl Coordinator {
         let context = worker.context();
         record_settings(context, |settings| settings.limits_change(recorder)).await?;
         let restart = (recorder == Recorder::Follower).then(|| context.settings().restart_time());
-        let inputs = (rules::RuleInputs::of(&context.config(), &context.state.cluster().borrow()), restart);
+        let inputs = (rules::RuleInputs::of(&context.config(), &context.state.cluster().current()), restart);
         if self.rules_checked != inputs {
             record_settings(context, |settings| settings.changes(recorder)).await?;
             self.rules_checked = inputs;

@@ -105,7 +105,7 @@ impl Searched {
 impl Job for Eraser {
     async fn run(&mut self, worker: &Worker) -> bool {
         let context = worker.context();
-        let cluster = context.state.cluster().borrow().clone();
+        let cluster = context.state.cluster().current();
         let config = context.config();
         let inputs = rules::RuleInputs::of(&config, &cluster);
         if self.rules.0 != inputs {

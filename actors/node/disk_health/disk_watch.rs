@@ -100,7 +100,7 @@ impl DiskWatch {
         self.checking = true;
         let DiskWatchArguments { node_state, disk, env, .. } = self.arguments.clone();
         // A single node has no peer to compare with, so it lets an idle disk rest.
-        let has_peers = node_state.cluster().borrow().members().len() > 1;
+        let has_peers = node_state.cluster().current().members().len() > 1;
         node_state.health().begin_sync(SyncSource::Probe, Duration::ZERO);
         let check = myself.job(move || {
             let probed = if has_peers { probe(&disk) } else { Ok(()) };

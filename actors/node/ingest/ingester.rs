@@ -77,7 +77,7 @@ impl DispatchClusterView for NodeState {
     }
 
     fn is_formed(&self) -> bool {
-        self.cluster().borrow().id().is_some()
+        self.cluster().current().id().is_some()
     }
 
     fn has_connected_majority(&self) -> bool {

@@ -58,7 +58,7 @@ impl TenantPipelines {
         if lease.last_confirmation().is_none() && !self.confirm().await {
             return Err(if self.state.is_formed() { STARTING } else { NOT_FORMED });
         }
-        let version = cluster.borrow().catalogue().version_of::<StoredPipeline>(tenant);
+        let version = cluster.current().catalogue().version_of::<StoredPipeline>(tenant);
         if self.state.is_stalled() && !self.is_last_logged(tenant, version).await {
             return Err(UNCONFIRMED);
         }
@@ -69,7 +69,7 @@ impl TenantPipelines {
         if !is_current {
             return Err(UNCONFIRMED);
         }
-        let catalogue = cluster.borrow().catalogue().clone();
+        let catalogue = cluster.current().catalogue().clone();
         let Some(cell) = self.cell(&catalogue, tenant) else { return Ok(None) };
         cell.get_or_init(|| self.load(&catalogue, tenant)).await.clone().map(Some).ok_or(UNUSABLE)
     }

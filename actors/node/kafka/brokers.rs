@@ -47,7 +47,7 @@ impl<'c> Brokers<'c> {
     }
 
     pub fn partitions(&self) -> Vec<Partition> {
-        let cluster = self.context.state.cluster().borrow().clone();
+        let cluster = self.context.state.cluster().current();
         let connected = self.context.state.peers().supported_versions();
         let partition = |shard| {
             let nodes =

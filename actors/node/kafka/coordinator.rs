@@ -121,5 +121,5 @@ async fn store(context: &NodeContext, command: ClusterCommand) -> Option<(bool, 
         | AppendOutcome::Applied(_)
         | AppendOutcome::Controlled(_) => return None,
     };
-    Some((is_stored, context.state.cluster().borrow().catalogue().clone()))
+    Some((is_stored, context.state.cluster().current().catalogue().clone()))
 }

@@ -73,7 +73,7 @@ pub fn register(storage: &StorageHandle) {
     });
     let recovered = state.clone();
     metrics.gauge("recovered_timestamp_seconds", "When `millpond recover` made this cluster, or 0", move || {
-        let recoveries = recovered.cluster().borrow().catalogue().recoveries().ok()?;
+        let recoveries = recovered.cluster().current().catalogue().recoveries().ok()?;
         Some(recoveries.last().map_or(0, |last| seconds(last.at)))
     });
     let deletes = state.clone();

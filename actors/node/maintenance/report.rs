@@ -75,7 +75,7 @@ impl StorageHandle {
     pub(crate) async fn held_shards(&self) -> Result<Vec<ShardId>, String> {
         let context = self.context.clone();
         let list = move || -> std::io::Result<Vec<ShardId>> {
-            let assigned = context.state.cluster().borrow().assignments(context.env.node, context.data_dir_id);
+            let assigned = context.state.cluster().current().assignments(context.env.node, context.data_dir_id);
             let mut held = Vec::new();
             for shard in (0..context.state.shards().count()).map(ShardId) {
                 let runs = context.state.shards().status(shard).is_some_and(|status| status.replica.is_some());
@@ -91,7 +91,7 @@ impl StorageHandle {
 
     async fn report(&self) -> Result<StorageReport, String> {
         let state = &self.context.state;
-        let (applied, deletes) = (state.cluster().borrow().applied(), state.deletes().active()?);
+        let (applied, deletes) = (state.cluster().current().applied(), state.deletes().active()?);
         let is_idle = deletes.erasing.is_empty() && deletes.purging.is_empty();
         let shards = if is_idle { Vec::new() } else { self.held_shards().await? };
         let progress = self.progress.lock();
@@ -118,7 +118,7 @@ impl StorageHandle {
 
     /// Returns the reports of all nodes that respond in time.
     pub async fn reports(&self) -> StorageReports {
-        let nodes: Vec<NodeId> = self.context.state.cluster().borrow().current_nodes().collect();
+        let nodes: Vec<NodeId> = self.context.state.cluster().current().current_nodes().collect();
         let report = |node: NodeId| async move {
             Some((node, self.context.ask(node, self, GetStorageReport::Report).await.ok()?))
         };

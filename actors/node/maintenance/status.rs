@@ -36,7 +36,7 @@ impl StorageHandle {
         let mut overdue = 0;
         // The web page asks several times a second, so the requests are decoded only if one is late.
         if active.deadline.is_some_and(|earliest| now > earliest) {
-            let cluster = self.context.state.cluster().borrow().clone();
+            let cluster = self.context.state.cluster().current();
             let requests = cluster.catalogue().all::<DeleteRequest>().map_err(|error| error.to_string())?;
             overdue = requests.iter().filter(|request| request.value.is_overdue(now)).count();
         }

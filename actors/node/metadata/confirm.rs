@@ -56,7 +56,7 @@ async fn confirm(context: &NodeContext, leader: NodeId) -> Option<ClusterStateCo
     let response =
         context.links.call(leader, RpcMethod::Report, Bytes::new(), limits::STATE_CONFIRM_DEADLINE).await.ok()?;
     let state = NodeReport::decode(&response)?.leader_state()?;
-    let is_behind = context.state.cluster().borrow().applied() < state.applied;
+    let is_behind = context.state.cluster().current().applied() < state.applied;
     if is_behind && context.state.is_stalled() {
         // What it cannot store may be a revocation, and unlike a partitioned node it can still read from its peers.
         context.state.freshness().mark_missed(state.applied);

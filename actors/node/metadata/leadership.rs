@@ -51,7 +51,7 @@ pub async fn transfer_leadership(
     shard: ShardId,
     to: NodeId,
 ) -> Result<(), LeadershipTransferError> {
-    let held = context.state.cluster().borrow().placement(shard).is_some_and(|group| group.replicas.contains_key(&to));
+    let held = context.state.cluster().current().placement(shard).is_some_and(|group| group.replicas.contains_key(&to));
     if !held {
         return Err(LeadershipTransferError::NotHeld { node: to, shard });
     }

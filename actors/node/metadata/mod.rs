@@ -161,7 +161,7 @@ impl Actor for MetadataSupervisor {
             }
             MetadataMessage::PeerDisconnected(peer) => self.formation.on_disconnect(peer),
             MetadataMessage::ClusterChanged => {
-                let membership = self.arguments.context.state.cluster().borrow().membership();
+                let membership = self.arguments.context.state.cluster().current().membership();
                 if let Some(membership) = membership {
                     self.formation.update_membership(membership);
                     self.decide();
@@ -382,7 +382,7 @@ impl MetadataSupervisor {
         let node_state = &self.arguments.context.state;
         let leads = node_state.shards().status(ShardId::METADATA).is_some_and(|status| status.role == RaftRole::Leader);
         let Some(replica) = node_state.shards().replica(ShardId::METADATA).filter(|_| leads) else { return };
-        let cluster = node_state.cluster().borrow().clone();
+        let cluster = node_state.cluster().current();
         let mut commands = Vec::new();
         if cluster.id().is_none() {
             // Wait only briefly for the founding nodes to report their versions: one that has died since the formation must not block the

@@ -20,7 +20,7 @@ pub(super) struct ReadPlanner {
 impl ReadPlanner {
     /// `cache` says whether the client allows cached results.
     pub(super) fn new(context: &NodeContext, workers: usize, cache: bool) -> Self {
-        let cluster = context.state.cluster().borrow().clone();
+        let cluster = context.state.cluster().current();
         let (shards, cores) = (context.state.shards().count() as usize, workers * cluster.members().len());
         Self { cluster, shards, cores, bytes_min: context.env.knobs.split.bytes_min, cache }
     }

@@ -156,7 +156,8 @@ impl ShardReaderFactory {
     pub(super) fn reader(&self, cost: QueryHandle) -> ShardReader {
         let (context, calls) = (self.context.clone(), Arc::clone(&self.calls));
         let (frames, results) = (self.frames.clone(), self.results.clone());
-        let fence = Arc::new(AtomicU64::new(context.state.cluster().borrow().catalogue().version::<DeleteRequest>().0));
+        let fence =
+            Arc::new(AtomicU64::new(context.state.cluster().current().catalogue().version::<DeleteRequest>().0));
         ShardReader {
             context,
             calls,

@@ -30,7 +30,7 @@ impl StaleRead {
     pub async fn begin(context: &NodeContext) -> Result<Self, QueryError> {
         let unavailable = |why| QueryError::Unavailable { shard: ShardId::METADATA, why };
         let logged = logged_cluster(&context.state).await.map_err(|refusal| unavailable(refusal.to_string()))?;
-        let applied = context.state.cluster().borrow().catalogue().version::<DeleteRequest>();
+        let applied = context.state.cluster().current().catalogue().version::<DeleteRequest>();
         let differs = logged.catalogue().version::<DeleteRequest>() > applied;
         let deletes = differs.then(|| ActiveDeletes::of(logged.catalogue())).transpose().map_err(unavailable)?;
         let as_of = context.replicas_as_of();

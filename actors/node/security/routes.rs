@@ -99,7 +99,7 @@ async fn propose_as(
             .await
             .map_err(|_| AccessError::StaleClusterState)?;
     }
-    let cluster = context.state.cluster().borrow().clone();
+    let cluster = context.state.cluster().current();
     principal.authorize(cluster.operation(&command))?;
     forward_command(context, command, &[]).await
 }

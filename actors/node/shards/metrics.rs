@@ -160,7 +160,7 @@ pub fn register(metrics: &Metrics, state: &NodeState) {
     let count_shards = |name, help, matches: fn(&ReplicaStatus, u32) -> bool| {
         let state = state.clone();
         metrics.gauge(name, help, move || {
-            let copies = state.cluster().borrow().replication_factor();
+            let copies = state.cluster().current().replication_factor();
             Some(state.shards().statuses().iter().filter(|status| matches(status, copies)).count() as u64)
         });
     };

@@ -180,7 +180,7 @@ impl ShardsSupervisor {
 
     /// Takes the next step towards running exactly the assigned replicas.
     fn reconcile(&mut self) -> Result<(), ActorError> {
-        let cluster = self.context.state.cluster().borrow().clone();
+        let cluster = self.context.state.cluster().current();
         let assigned_replicas = assigned_replicas(&cluster, &self.context);
         if !self.saving {
             let next = self.next_local_replicas(&cluster, &assigned_replicas)?;
@@ -352,7 +352,7 @@ impl ShardsSupervisor {
         {
             return;
         }
-        let cluster = node_state.cluster().borrow().clone();
+        let cluster = node_state.cluster().current();
         let held = node_state.shards().statuses().into_iter().filter(|status| status.replica.is_some());
         let head = |ref status @ ReplicaStatus { shard, leader, .. }| {
             let (all, unsealed) = head_limits.weighted_sizes(status);

@@ -52,7 +52,7 @@ async fn shards(context: NodeContext, _: Request) -> Result<Response, RequestErr
 }
 
 fn report(context: &NodeContext, status: ReplicaStatus) -> ShardReport {
-    let cluster = context.state.cluster().borrow().clone();
+    let cluster = context.state.cluster().current();
     let placed = cluster.shards().placement(status.shard).map(|placement| placement.replicas.clone());
     let role = |node| if status.leader == Some(node) { RaftRole::Leader } else { RaftRole::Follower };
     let replicas = placed.into_iter().flatten();

@@ -253,7 +253,7 @@ impl ScrubWorker {
     fn sources(&self) -> Vec<NodeId> {
         let ScrubberArguments { shard, context, .. } = &self.arguments;
         let homes: BTreeSet<NodeId> =
-            context.state.cluster().borrow().replica_locations(*shard).into_values().collect();
+            context.state.cluster().current().replica_locations(*shard).into_values().collect();
         homes.into_iter().filter(|node| *node != context.env.node).take(limits::TRANSFER_SOURCES_MAX).collect()
     }
 

@@ -86,7 +86,7 @@ impl<'a> Ownership<'a> {
     pub fn of_backups(context: &'a NodeContext, url: &str, node: Option<NodeId>) -> Self {
         let path: PathBuf = Path::new(url).components().collect();
         let store = format!("{:016x}-{}", xxh3_64(path.as_os_str().as_encoded_bytes()), node.map_or(0, |node| node.0));
-        let cluster = context.state.cluster().borrow().id();
+        let cluster = context.state.cluster().current().id();
         Self::new(context, url.to_owned(), cluster, &store)
     }
 
@@ -130,7 +130,7 @@ impl<'a> Ownership<'a> {
     }
 
     fn known_claim(&self) -> Result<Option<Versioned<StoreClaim>>, UndecodableObject> {
-        self.context.state.cluster().borrow().catalogue().get(&self.name)
+        self.context.state.cluster().current().catalogue().get(&self.name)
     }
 
     async fn current_claim(&self) -> Result<Option<Versioned<StoreClaim>>, OwnershipError> {

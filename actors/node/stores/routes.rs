@@ -41,7 +41,7 @@ fn done(what: String) -> Response {
 async fn accept_loss(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
     let AcceptLossRequest { shard, bundle, searched_backups } = body_of(&storage.context, request).await?;
     let (context, shard) = (&storage.context, ShardId(shard));
-    let stores = locations::known_urls(&context.state.cluster().borrow()).map_err(unavailable)?;
+    let stores = locations::known_urls(&context.state.cluster().current()).map_err(unavailable)?;
     if let Some(url) = stores.first().filter(|_| !searched_backups) {
         let why = format!(
             "a backup may have these records; add `--from {url}`, or `millpond backup forget` it if it is gone"
@@ -103,7 +103,7 @@ async fn move_store(storage: StorageHandle, request: Request) -> Result<Response
 async fn tier(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
     let (context, shard) = (&storage.context, path_param(&request, "shard"));
     let params = RequestParams::from_query(request.uri().query())?;
-    let (state, shards) = (context.state.cluster().borrow().clone(), context.state.shards().count());
+    let (state, shards) = (context.state.cluster().current(), context.state.shards().count());
     let directory = TierDirectory::of(&state).ok_or_else(|| unavailable("the cluster has not formed yet"))?.id;
     let shard = parse_shard(&shard, shards).map_err(|why| RequestError::new(StatusCode::NOT_FOUND, why))?;
     let bundles = peer::shard_tier(context, shard).await.map_err(unavailable)?.bundles;

@@ -84,7 +84,7 @@ impl Tier {
 
     /// Returns the URL that the cluster has recorded, if it has tiered anything.
     pub fn recorded_url(&self) -> Option<String> {
-        let location = self.0.state.cluster().borrow().catalogue().get::<TierLocation>(TierLocation::NAME);
+        let location = self.0.state.cluster().current().catalogue().get::<TierLocation>(TierLocation::NAME);
         Some(location.ok()??.value.url)
     }
 
@@ -98,7 +98,7 @@ impl Tier {
     }
 
     pub fn directory(&self) -> Option<TierDirectory> {
-        TierDirectory::of(&self.0.state.cluster().borrow())
+        TierDirectory::of(&self.0.state.cluster().current())
     }
 
     pub fn directory_url(&self) -> Option<String> {

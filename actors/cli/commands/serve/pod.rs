@@ -76,7 +76,7 @@ impl LaterPod {
         let (config, node, store) = (context.config(), context.env.node, context.data_dir_id.to_string());
         let address = config.cluster.node(node).map(|member| member.peer.to_string());
         let add = async || {
-            if context.state.cluster().borrow().lists(node, context.data_dir_id) {
+            if context.state.cluster().current().lists(node, context.data_dir_id) {
                 return Ok(true);
             }
             if let Some(member) =

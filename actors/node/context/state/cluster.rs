@@ -11,9 +11,9 @@ use tokio::sync::watch;
 pub struct ClusterView(watch::Sender<Arc<ClusterState>>);
 
 impl ClusterView {
-    /// Borrows the current state. Keep the borrow short, because it blocks [`Self::publish`].
-    pub fn borrow(&self) -> watch::Ref<'_, Arc<ClusterState>> {
-        self.0.borrow()
+    /// Returns no guard, because a second read while one is held would deadlock with a waiting [`Self::publish`].
+    pub fn current(&self) -> Arc<ClusterState> {
+        Arc::clone(&self.0.borrow())
     }
 
     pub fn subscribe(&self) -> watch::Receiver<Arc<ClusterState>> {
@@ -43,13 +43,27 @@ impl ClusterView {
         let is_most = |nodes: &mut dyn Iterator<Item = NodeId>| {
             nodes.map(|node| if is_connected(node) { 1 } else { -1 }).sum::<i64>() > 0
         };
-        let cluster = self.borrow();
+        let cluster = self.current();
         is_most(&mut cluster.current_nodes())
             || cluster.placement(ShardId::METADATA).is_some_and(|group| is_most(&mut group.replicas.keys().copied()))
     }
 
     /// Returns the cluster version known to this node. Formats of a later version must not be written or sent.
     pub fn version(&self) -> ClusterVersion {
-        self.borrow().version()
+        self.current().version()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peers::links::tests::formed_cluster;
+
+    #[test]
+    fn a_reader_does_not_block_the_next_state() {
+        let view = ClusterView::default();
+        let held = view.current();
+        view.publish(Arc::new(formed_cluster(&[NodeId(1)])));
+        assert!(held.applied() < view.current().applied());
     }
 }

@@ -92,7 +92,7 @@ impl DeleteTable {
     /// Returns the requests as of the last applied entry of the metadata group. Fails if this build cannot read one.
     pub fn active(&self) -> Result<Arc<ActiveDeletes>, String> {
         let mut compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
-        let catalogue = self.cluster.borrow().catalogue().clone();
+        let catalogue = self.cluster.current().catalogue().clone();
         if compiled.hidden.version != catalogue.version::<DeleteRequest>() {
             *compiled = Arc::new(ActiveDeletes::of(&catalogue)?);
         }

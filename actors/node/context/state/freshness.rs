@@ -67,7 +67,8 @@ impl ClusterStateLease {
     /// Returns whether to check the cluster state against the metadata group's leader now, and clears any pending request from
     /// [`Self::catch_up`]. A cluster without authentication and tokens needs no such checks.
     pub fn take_confirmation_due(&self) -> bool {
-        let is_used = self.required.load(Ordering::Relaxed) || self.cluster.borrow().access().tokens().next().is_some();
+        let is_used =
+            self.required.load(Ordering::Relaxed) || self.cluster.current().access().tokens().next().is_some();
         // Once a node has started to check that its cluster state is current, it continues: if it is the leader, its peers' state is only
         // as fresh as its own last check.
         let is_due =
@@ -112,7 +113,7 @@ impl ClusterStateLease {
         if !self.is_fresh() || self.missed() > RaftIndex(0) {
             return Err(AccessError::StaleClusterState);
         }
-        self.cluster.borrow().access().authenticate(hash, now)
+        self.cluster.current().access().authenticate(hash, now)
     }
 }
 

@@ -149,7 +149,7 @@ impl NodeState {
 
     /// Returns the number of shards that take records, as far as this node knows.
     pub fn writable_shards(&self) -> u32 {
-        self.cluster().borrow().writable_shards().max(self.shards().initial_count())
+        self.cluster().current().writable_shards().max(self.shards().initial_count())
     }
 
     /// Judges this node's health, and has any change announced.
@@ -166,14 +166,14 @@ impl NodeState {
 
     /// Returns what is known to be wrong with each member.
     pub fn problems(&self) -> Vec<NodeProblem> {
-        let cluster = self.cluster().borrow().clone();
+        let cluster = self.cluster().current();
         cluster.current_nodes().flat_map(|node| self.health().problems(node)).collect()
     }
 
     /// Returns the nodes with a voting replica of a group.
     pub fn voters(&self, shard: ShardId) -> Vec<NodeId> {
         self.cluster()
-            .borrow()
+            .current()
             .placement(shard)
             .map(|placement| placement.replicas.keys().copied().collect())
             .unwrap_or_default()
@@ -250,7 +250,7 @@ impl NodeState {
 
     /// Checks that every writable shard has a known leader, the local replicas have recovered, tokens can be checked, and the disk works.
     pub fn ready_to_read(&self) -> Result<(), String> {
-        if self.cluster().borrow().id().is_none() {
+        if self.cluster().current().id().is_none() {
             return Err("the cluster has not formed yet".to_owned());
         }
         if self.is_stalled() {
@@ -347,7 +347,7 @@ pub(crate) mod tests {
             node_state.peers().set_supported_version(node, node_state.cluster().version());
             node_state.time().record(node, 0);
         }
-        let cluster = tokio::sync::watch::Sender::new(Arc::clone(&node_state.cluster().borrow()));
+        let cluster = tokio::sync::watch::Sender::new(node_state.cluster().current());
         changes.map(|change| {
             apply_and_publish(&cluster, &change);
             node_state.cluster().publish(Arc::clone(&cluster.borrow()));

@@ -67,7 +67,7 @@ impl TenantRateLimiters {
     }
 
     pub fn limits(&self, tenant: &str) -> TenantLimits {
-        self.cluster.borrow().access().tenants().get(tenant).copied().unwrap_or_default()
+        self.cluster.current().access().tenants().get(tenant).copied().unwrap_or_default()
     }
 
     /// Checks whether a tenant may send now, without charging it. The error is how long it must wait.
@@ -102,7 +102,7 @@ impl TenantRateLimiters {
 
     /// Merges the bytes admitted per tenant that the peer `from` has reported.
     pub fn merge_usage(&self, from: (NodeId, BootId), usage: &UsageReport) {
-        let rates = rates(&self.cluster.borrow());
+        let rates = rates(&self.cluster.current());
         let (now, mut state) = self.lock();
         state.allowances.retain(|tenant, _| rates.contains_key(tenant));
         let before = state.nodes.clone();

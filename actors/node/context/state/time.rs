@@ -105,7 +105,7 @@ impl ClusterTime {
 
     /// Returns the retention limits that the cluster has accepted, and the time that it has recorded.
     pub fn accepted_retention(&self) -> Option<AcceptedRetention> {
-        Some(self.cluster.borrow().catalogue().get(AcceptedRetention::NAME).ok()??.value)
+        Some(self.cluster.current().catalogue().get(AcceptedRetention::NAME).ok()??.value)
     }
 
     /// Returns a time without the jumps that the cluster has not accepted yet. Whatever cannot be undone must go by this.
@@ -331,7 +331,7 @@ mod tests {
         let node_state = one_of_three();
         let clock = Some(WatchedClock { seen: 2 * DAY, skipped: 0, since: 0 });
         let accepted = AcceptedRetention { clock, ..AcceptedRetention::at_once(RetentionLimits::default()) };
-        let mut cluster = ClusterState::clone(&node_state.cluster().borrow());
+        let mut cluster = ClusterState::clone(&node_state.cluster().current());
         let upgrade = ClusterCommand::RaiseLevel { level: ClusterVersion::RECOVERY };
         for command in [upgrade, ClusterCommand::create_object(AcceptedRetention::NAME, &accepted)] {
             cluster.apply(RaftIndex(cluster.applied().0 + 1), &command.encode()).unwrap();

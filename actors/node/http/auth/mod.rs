@@ -258,7 +258,7 @@ impl Authenticator {
         if let Some(logged) = logged.as_ref().filter(|_| self.config.borrow().node.stale_reads) {
             // The last entries may or may not be committed, so they can revoke a token but cannot create one.
             logged.access().authenticate(hash, self.now())?;
-            return self.node_state.cluster().borrow().access().authenticate(hash, self.now());
+            return self.node_state.cluster().current().access().authenticate(hash, self.now());
         }
         self.node_state.freshness().identify(hash, self.now())
     }

@@ -20,7 +20,7 @@ pub fn node_url(context: &NodeContext, node: NodeId) -> Option<String> {
 
 /// Returns the cluster's nodes with their URLs. Before the cluster has formed, returns the configured nodes.
 pub fn node_urls(context: &NodeContext) -> Vec<(NodeId, String)> {
-    let cluster = context.state.cluster().borrow().clone();
+    let cluster = context.state.cluster().current();
     let members = cluster.members().iter().filter(|(_, member)| member.state != MemberState::Removed);
     let mut nodes: Vec<NodeId> = members.map(|(node, _)| *node).collect();
     if nodes.is_empty() {

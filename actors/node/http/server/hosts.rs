@@ -35,7 +35,7 @@ impl AllowedHosts {
 
     /// Returns true if a cluster member has this name. It may have joined after the configuration was written.
     fn is_member(&self, host: &Host) -> bool {
-        let cluster = self.node_state.cluster().borrow().clone();
+        let cluster = self.node_state.cluster().current();
         cluster.members().iter().any(|(node, member)| {
             let addresses = [Some(member.address.clone()), self.node_state.peers().http_address(*node)];
             let hosts = addresses.into_iter().flatten().filter_map(|address| HostPort::try_from(address).ok()?.host());

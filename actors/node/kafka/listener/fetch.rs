@@ -97,7 +97,7 @@ impl Consumer {
         if !state.freshness().is_fresh() {
             drop(timeout(limits::CATCH_UP_WAIT, state.freshness().catch_up()).await);
         }
-        let catalogue = state.freshness().is_fresh().then(|| state.cluster().borrow().catalogue().clone());
+        let catalogue = state.freshness().is_fresh().then(|| state.cluster().current().catalogue().clone());
         let catalogue = catalogue.ok_or(ErrorCode::NotLeaderOrFollower)?;
         let base = OffsetBase::of(&catalogue).map_err(|_| ErrorCode::KafkaStorageError)?;
         if base != self.base {

@@ -99,7 +99,7 @@ impl Producer {
     fn enqueue(&mut self, topic: &str, partition: i32, batch: &Bytes) -> Result<QueuedBatch, Refusal> {
         let context = &self.shared.port.kafka.context;
         check_name(topic)?;
-        if Feed::version(context.state.cluster().borrow().catalogue(), &self.shared.tenant, topic) > RaftIndex(0) {
+        if Feed::version(context.state.cluster().current().catalogue(), &self.shared.tenant, topic) > RaftIndex(0) {
             return Err(ErrorCode::InvalidTopic
                 .because(format!("{topic} is a feed, which is read-only; produce to another topic")));
         }
@@ -144,7 +144,7 @@ impl Shared {
                 self.port.service.ingest_handler().metrics.refused(PROTOCOL, "unacknowledged_batch", uncounted);
             }
         }
-        let base = OffsetBase::of(self.port.kafka.context.state.cluster().borrow().catalogue());
+        let base = OffsetBase::of(self.port.kafka.context.state.cluster().current().catalogue());
         outcome.map(|first| base.unwrap_or_default().of_message(first))
     }
 

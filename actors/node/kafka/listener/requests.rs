@@ -190,7 +190,7 @@ impl Session {
             None => BTreeSet::new(),
         };
         let context = &self.port.kafka.context;
-        let (brokers, cluster) = (Brokers::new(context, self.port.index), context.state.cluster().borrow().id());
+        let (brokers, cluster) = (Brokers::new(context, self.port.index), context.state.cluster().current().id());
         let checked = |name: String| {
             let error = ErrorCode::of(&check_name(&name));
             (name, error)
@@ -212,7 +212,7 @@ impl Session {
             Err(_) => self.port.warn(&"a client's list of topics may be incomplete, because listing them timed out"),
         }
         let (catalogue, prefix) =
-            (kafka.context.state.cluster().borrow().catalogue().clone(), tenant_prefix(&self.tenant));
+            (kafka.context.state.cluster().current().catalogue().clone(), tenant_prefix(&self.tenant));
         let feeds = catalogue.list::<Feed>(&prefix).filter_map(|(name, ..)| catalogue.get::<Feed>(name).ok()?);
         let topics = self.listed.iter().filter(|name| check_name(name).is_ok()).cloned();
         topics.chain(feeds.map(|feed| feed.value.name)).collect()

@@ -131,7 +131,7 @@ impl ReplicaPlacer {
         if self.ticks.is_multiple_of(FAMILY_BYTES_TICKS) {
             family_bytes::refresh(&self.myself, &self.context);
         }
-        let cluster = self.context.state.cluster().borrow().clone();
+        let cluster = self.context.state.cluster().current();
         if self.ticks.is_multiple_of(IDLE_TICK_INTERVAL) {
             balance_leaders(&self.context);
         } else if cluster.moves().is_empty() {
@@ -160,7 +160,7 @@ impl ReplicaPlacer {
 
     /// Stores a node's status report and advances the running replica moves without waiting for the next tick.
     fn on_report(&mut self, node: NodeId, report: NodeReport) {
-        let cluster = self.context.state.cluster().borrow().clone();
+        let cluster = self.context.state.cluster().current();
         if self.is_planner(&cluster) {
             self.reports.insert(node, (Instant::now(), report));
             self.propose_all(self.with_planner(&cluster, |facts| facts.advance_commands()));
@@ -228,7 +228,7 @@ impl ReplicaPlacer {
     }
 
     fn plan(&self) -> Option<MovePlan> {
-        let cluster = self.context.state.cluster().borrow().clone();
+        let cluster = self.context.state.cluster().current();
         let plans = self.is_planner(&cluster);
         let epoch = cluster.shards().epoch;
         let plan =
@@ -267,7 +267,7 @@ impl ReplicaPlacer {
 pub fn add_shards_command(context: &NodeContext, total: u32) -> Result<ClusterCommand, ClusterCommandError> {
     let connected = context.links.peers().into_iter().filter(|peer| peer.state == PeerState::Connected);
     let connected = connected.map(|peer| peer.node).chain([context.env.node]).collect();
-    let cluster = context.state.cluster().borrow().clone();
+    let cluster = context.state.cluster().current();
     cluster.add_shards_command(total, &connected)
 }
 
@@ -292,7 +292,7 @@ fn balance_leaders(context: &NodeContext) {
     if !context.state.health().is_healthy(node) {
         return;
     }
-    let cluster = context.state.cluster().borrow().clone();
+    let cluster = context.state.cluster().current();
     let connected = context.links.peers().into_iter().filter(|peer| peer.state == PeerState::Connected);
     let peers = connected.map(|peer| peer.node).filter(|peer| context.state.health().is_healthy(*peer));
     let alive: BTreeSet<NodeId> = peers.chain([node]).collect();

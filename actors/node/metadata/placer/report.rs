@@ -92,7 +92,7 @@ impl NodeReport {
             Some((status.shard, status.replica.filter(|_| down && status.phase == ReplicaPhase::Down)?))
         };
         let state = context.state.freshness().last_confirmation().map(|last| ClusterStateFreshness {
-            applied: context.state.cluster().borrow().applied(),
+            applied: context.state.cluster().current().applied(),
             age: last.as_of.elapsed(),
         });
         let leading = statuses.iter().filter(|status| status.role == RaftRole::Leader);

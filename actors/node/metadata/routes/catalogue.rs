@@ -33,7 +33,7 @@ impl From<CatalogueError> for RequestError {
 
 /// Returns this node's view of the cluster. One that has lost its data must not pass for a member of an empty cluster.
 pub(crate) fn formed_cluster(context: &NodeContext) -> Result<Arc<ClusterState>, RequestError> {
-    let cluster = context.state.cluster().borrow().clone();
+    let cluster = context.state.cluster().current();
     cluster.id().map(|_| cluster).ok_or_else(|| unavailable("this node has not formed or joined a cluster yet"))
 }
 

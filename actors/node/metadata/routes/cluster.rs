@@ -222,7 +222,7 @@ async fn replication(context: NodeContext, request: Request) -> Result<Response,
 /// Raises the cluster version to the newest that this build supports, if every node supports it.
 async fn finish_upgrade(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let EmptyBody {} = read_json(request).await?;
-    let upgrade = context.state.cluster().borrow().upgrade_status(&context.state.peers().supported_versions());
+    let upgrade = context.state.cluster().current().upgrade_status(&context.state.peers().supported_versions());
     let report = upgrade_report(&upgrade);
     if !report.waits.is_empty() {
         let why = format!("the upgrade cannot be finished: {}", report.waits.join(", "));
@@ -273,7 +273,7 @@ pub(crate) async fn forward_command(
     tracing::info!(command = description, ?outcome, "an operator proposed a cluster change");
     check_proposal(outcome).map_err(|refused| {
         // Check for unknown node ids only after the command was rejected: the leader may know a node that this node does not know yet.
-        let cluster = context.state.cluster().borrow().clone();
+        let cluster = context.state.cluster().current();
         let unknown = nodes.iter().any(|node| !cluster.members().contains_key(node));
         let status =
             if refused.status == StatusCode::CONFLICT && unknown { StatusCode::NOT_FOUND } else { refused.status };

@@ -66,7 +66,7 @@ fn node_report(NodeRoutesState { context, greeting }: &NodeRoutesState) -> NodeR
         (None, Some(waits)) if waits.not_member => "outside",
         (None, _) => "forming",
     };
-    let cluster = context.state.cluster().borrow().clone();
+    let cluster = context.state.cluster().current();
     let known = cluster.members().get(&id).filter(|member| member.store == context.data_dir_id);
     NodeReport {
         node: id,
@@ -103,7 +103,7 @@ async fn nodes(NodeRoutesState { context, .. }: NodeRoutesState, _: Request) -> 
 
 /// Returns the cluster as this node sees it.
 pub(crate) async fn cluster_report(context: &NodeContext) -> ClusterReport {
-    let cluster = context.state.cluster().borrow().clone();
+    let cluster = context.state.cluster().current();
     let links: BTreeMap<NodeId, PeerLinkReport> =
         context.links.peers().into_iter().map(|peer| (peer.node, peer)).collect();
     let leaders: Vec<NodeId> =

@@ -141,7 +141,7 @@ impl ShardReader {
         if matches!(damage, QueryError::Damaged { .. }) {
             tracing::error!(name: "corrupt_segment_read", %shard, node = damaged_on.0, error = %damage, "stored records are corrupt, trying other replicas");
         }
-        let cluster = self.context.state.cluster().borrow().clone();
+        let cluster = self.context.state.cluster().current();
         let nodes = cluster.shards().placement(shard).map(|placement| placement.replicas.keys().copied());
         let mut unreached = None;
         for node in nodes.into_iter().flatten().filter(|node| *node != damaged_on) {

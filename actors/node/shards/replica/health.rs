@@ -33,7 +33,7 @@ impl ReplicaActor {
         let mut candidates = self.successors(own);
         // A replica that is being removed would hand the leadership back.
         if own < Fitness::Stalled
-            && let Some(active) = node_state.cluster().borrow().moves().get(&shard)
+            && let Some(active) = node_state.cluster().current().moves().get(&shard)
         {
             candidates.retain(|(_, id)| active.leaving().all(|leaving| leaving.replica != *id));
         }

@@ -21,7 +21,7 @@ impl ReplicaActor {
             self.voter_change = VoterChangeGuard::default();
             return Ok(());
         };
-        let cluster = self.arguments.node_state.cluster().borrow().clone();
+        let cluster = self.arguments.node_state.cluster().current();
         let (leader, caught_up) = (core.id(), self.caught_up());
         let group =
             RaftGroupView { shard: self.arguments.group.shard, leader, members: core.members(), caught_up: &caught_up };

@@ -356,7 +356,7 @@ impl ReplicaActor {
 
     fn refresh_locations(&mut self) {
         let group = &self.arguments.group;
-        let locations = self.arguments.node_state.cluster().borrow().replica_locations(group.shard);
+        let locations = self.arguments.node_state.cluster().current().replica_locations(group.shard);
         self.locations = if locations.is_empty() { group.locations.clone() } else { locations };
     }
 
@@ -443,7 +443,7 @@ impl ReplicaActor {
         // replica to catch up. Otherwise only learners can change, which is not urgent.
         self.ticks += 1;
         self.publish_recency();
-        let moves = self.arguments.node_state.cluster().borrow().moves().contains_key(&self.arguments.group.shard);
+        let moves = self.arguments.node_state.cluster().current().moves().contains_key(&self.arguments.group.shard);
         if moves || self.ticks.is_multiple_of(limits::PUBLISH_TICKS) {
             self.publish();
             return self.reconcile_membership();

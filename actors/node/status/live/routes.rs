@@ -110,7 +110,7 @@ impl ClusterFeed {
         let mut report = nodes::cluster_report(context).await;
         // The clock skew estimate varies with heartbeat latency. Round it, so that this jitter does not cause updates.
         report.nodes.iter_mut().for_each(|node| node.clock_ahead_ms -= node.clock_ahead_ms % 100);
-        let cluster = context.state.cluster().borrow().clone();
+        let cluster = context.state.cluster().current();
         self.version += 1;
         for placement in context.state.shards().groups().filter_map(|shard| cluster.placement(shard)) {
             let lost = placement.replicas.iter().filter(|(_, replica)| cluster.lost().contains(replica));

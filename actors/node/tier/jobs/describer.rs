@@ -54,7 +54,7 @@ impl Job for Describer {
 
 impl Describer {
     async fn publish_if_due(&mut self, worker: &Worker, destination: Destination) -> Result<(), JobError> {
-        let (storage, cluster) = (&worker.storage, worker.context().state.cluster().borrow().clone());
+        let (storage, cluster) = (&worker.storage, worker.context().state.cluster().current());
         let id = cluster.id().ok_or_else(|| JobError::waiting("the cluster has not formed"))?;
         let description = storage.describe(id, &cluster).map_err(JobError::failed)?;
         let is_purging = |saved: &&SavedDelete| matches!(saved.request.stage, DeleteStage::Purging { .. });

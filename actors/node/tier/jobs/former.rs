@@ -39,7 +39,7 @@ impl StorageHandle {
 
     /// Returns the directories of the clusters that this one was recovered from.
     pub(super) fn predecessor_directories(&self) -> Result<Vec<ClusterId>, UndecodableObject> {
-        let recoveries = self.context.state.cluster().borrow().catalogue().recoveries()?;
+        let recoveries = self.context.state.cluster().current().catalogue().recoveries()?;
         Ok(recoveries.iter().map(Recovery::tier_directory).collect())
     }
 
@@ -68,7 +68,7 @@ impl StorageHandle {
 
     /// Inherits the delete requests in a predecessor's directory that its recovery could not read. Returns false while it still cannot.
     pub(crate) async fn inherit_unread_deletes(&self) -> Result<bool, JobError> {
-        let (catalogue, tier) = (self.context.state.cluster().borrow().catalogue().clone(), &self.context.tier);
+        let (catalogue, tier) = (self.context.state.cluster().current().catalogue().clone(), &self.context.tier);
         for former in catalogue.all::<FormerTier>().map_err(JobError::failed)? {
             let (Some(since), Some(directory)) = (former.value.unread_since, self.beside_own(&former.value)) else {
                 continue;
@@ -96,7 +96,7 @@ impl Worker {
         if !self.leads(ShardId::METADATA) || !storage.inherit_unread_deletes().await? {
             return Ok(());
         }
-        let catalogue = context.state.cluster().borrow().catalogue().clone();
+        let catalogue = context.state.cluster().current().catalogue().clone();
         let due_before = context.removal_time().saturating_sub(nanos(context.removal_delay()));
         for (former, directory) in storage.adopted_tiers(&catalogue).map_err(JobError::failed)? {
             if !is_purging && former.value.adopted_at > Some(due_before) {

@@ -43,7 +43,7 @@ fn name(bundle: &TieredBundle) -> String {
 
 impl StorageHandle {
     fn is_loss_accepted(&self, bundle: &TieredBundle) -> bool {
-        let cluster = self.context.state.cluster().borrow();
+        let cluster = self.context.state.cluster().current();
         cluster.catalogue().version::<AcceptedLoss>().0 > 0
             && cluster.catalogue().version_of::<AcceptedLoss>(&name(bundle)).0 > 0
     }
@@ -102,7 +102,7 @@ impl Worker {
     async fn rewrite_of_predecessor(&self, old: &TieredBundle) -> Result<Option<(Tier, TieredBundle)>, JobError> {
         let (tier, shard) = (&self.context().tier, old.shard);
         let records = |entry: &TierEntry| (entry.bundle.span.offsets(), entry.bundle.span.digest);
-        let catalogue = self.context().state.cluster().borrow().catalogue().clone();
+        let catalogue = self.context().state.cluster().current().catalogue().clone();
         let requests = catalogue.all::<DeleteRequest>().map_err(JobError::failed)?;
         // The predecessor's upload would bring back what this cluster has erased since.
         let has_erased = |last: &Recovery| {

@@ -123,7 +123,7 @@ impl Tierer {
         if led.newest.0 != newest {
             led.newest = (newest, now);
         }
-        let nodes = context.state.cluster().borrow().replica_locations(shard);
+        let nodes = context.state.cluster().current().replica_locations(shard);
         let policy = context.config().cluster.tier.as_ref().map(|settings| TierPolicy {
             after: settings.after.0,
             now: worker.storage.now(),

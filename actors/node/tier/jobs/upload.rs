@@ -254,7 +254,7 @@ impl<'w> Upload<'w> {
     async fn check_replicas(&self, probe: ProbeTier) -> Result<(), JobError> {
         let (storage, node) = (&self.worker.storage, self.worker.context().env.node);
         let nodes: BTreeSet<NodeId> =
-            storage.context.state.cluster().borrow().replica_locations(self.target.shard).into_values().collect();
+            storage.context.state.cluster().current().replica_locations(self.target.shard).into_values().collect();
         let check = async |peer: NodeId| {
             let advice = "every node needs the same tier, credentials and key";
             let readable = if peer == node { Ok(true) } else { storage.probe_node(peer, probe.clone()).await };
