@@ -298,16 +298,23 @@ impl<'a> Ownership<'a> {
         change_catalogue(self.context, command).await.map_err(OwnershipError::Catalogue)
     }
 
-    /// Makes `store` this cluster's, and marks it. Until then an empty mount point would pass for it, so a failure revokes the claim.
+    /// Makes `store` this cluster's, and marks it. Until then an empty mount point would pass for it, so a failure puts the earlier
+    /// claim back, or revokes one that has no marker either.
     pub async fn adopt_and_mark(&self, store: &dyn ObjectStore) -> Result<(), OwnershipError> {
+        let earlier = self.current_claim().await?;
         // A clock that was ahead may have dated the last adoption, whose cluster may still be counting.
         let after = |marker: Marker| i64::try_from(marker.sequence.saturating_add(1 << 32)).unwrap_or(i64::MAX);
         self.adopt(self.markers(store).await?.into_iter().map(after).fold(self.context.now(), i64::max)).await?;
         self.context.current_cluster().await?;
-        match self.claim(store).await {
-            Ok(()) => Ok(()),
-            Err(error) => self.revoke().await.and(Err(error)),
+        let Err(error) = self.claim(store).await else { return Ok(()) };
+        match (earlier, self.current_claim().await?) {
+            (None, Some(failed)) => change_catalogue(self.context, failed.remove()).await?,
+            (Some(earlier), failed) if earlier.value.is_marked() => {
+                self.replace(failed.as_ref(), &earlier.value).await?
+            }
+            (_, _) => self.revoke().await?,
         }
+        Err(error)
     }
 
     /// Makes whatever is at the URL this cluster's store as of `now`. The next claim marks it.

@@ -443,13 +443,7 @@ async fn an_attached_tier_is_not_adopted_while_it_is_unmounted_or_unwritable_but
     let marker = files(&mount.join("owners"), "").remove(0);
     let ahead = Marker { sequence: (now() + 365 * DAY).cast_unsigned(), nonce: 1 };
     fs::copy(&marker, marker.with_file_name(ahead.to_string())).unwrap();
-    // No marker can be written through a dangling link.
-    let markers = marker.parent().unwrap();
-    fs::rename(markers, &share).unwrap();
-    std::os::unix::fs::symlink(source.path("nowhere"), markers).unwrap();
-    source.change_store(&["adopt", &url(&mount)]).await.unwrap_err();
-    fs::remove_file(markers).unwrap();
-    fs::rename(&share, markers).unwrap();
+    fail_to_adopt_tier(&source).await;
     source.change_store(&["adopt", &url(&mount)]).await.unwrap();
     source.world.run(&["tier", "repair", &url(&mount), "--node", &source.world.url(1)]).await;
 }
@@ -477,4 +471,30 @@ async fn after_a_rollback_to_before_a_move_the_newer_tier_is_not_taken_for_an_in
     source.wait_for_request("the request is done", is_done).await;
     source.restart(roll_back).await;
     source.assert_refused(&["move", &old, &new], "do not overwrite it").await;
+}
+
+async fn fail_to_adopt_tier(source: &Source) {
+    let markers = files(&source.path("tier/owners"), "")[0].parent().unwrap().to_owned();
+    // No marker can be written through a dangling link.
+    fs::rename(&markers, source.path("markers")).unwrap();
+    std::os::unix::fs::symlink(source.path("nowhere"), &markers).unwrap();
+    source.assert_refused(&["adopt", &url(&source.path("tier"))], "cannot write").await;
+    fs::remove_file(&markers).unwrap();
+    fs::rename(source.path("markers"), markers).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tier_can_be_moved_after_its_adoption_has_failed() {
+    for is_attached in [false, true] {
+        let mut source = Source::start(1, "1h").await;
+        source.wait_until_attachable("40 records").await;
+        if is_attached {
+            source.lose_and_attach().await;
+        }
+        let [old, new] = ["tier", "new-tier"].map(|name| url(&source.path(name)));
+        source.restart(|_, settings| settings.replace(&old, &new)).await;
+        fail_to_adopt_tier(&source).await;
+        copy_dir(&source.path("tier"), &source.path("new-tier"));
+        source.change_store(&["move", &old, &new]).await.unwrap();
+    }
 }
