@@ -243,28 +243,43 @@ async fn a_delete_names_a_backup_whose_last_attempt_uploaded_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_names_the_deletes_that_the_store_has_lost() {
+async fn a_restore_warns_of_a_lost_delete_that_may_have_been_cancelled() {
     let mut source = Source::start(1, "1h").await;
     let ((before, _), request) = (source.back_up(1, "backups").await, source.delete_marked().await);
     let ((open, _), store) = (source.back_up(1, "backups").await, url(&source.path("backups")));
-    let restore = async |world: &TestCluster, id: &str, options: &[&str]| {
-        world.command(&[&["restore", "--from", &store, "--to", &world.url(1), "--backup", id], options].concat()).await
+    let restore = async |world: &TestCluster, id: &str| {
+        world.command(&["restore", "--from", &store, "--to", &world.url(1), "--backup", id]).await
     };
     let (successor, target, other) =
         tokio::join!(TestCluster::start(1, ""), TestCluster::start(1, ""), TestCluster::start(1, ""));
     source.world = successor;
-    assert!(restore(&source.world, &open, &[]).await.status.success());
+    assert!(restore(&source.world, &open).await.status.success());
     fs::remove_dir_all(source.path("backups/deletes")).unwrap();
-    let warned = restore(&other, &open, &[]).await;
+    let warned = restore(&other, &open).await;
     assert!(
         warned.status.success() && format!("{warned:?}").contains(&format!("this backup: {request}")),
         "{warned:?}"
     );
 
-    let (after, _) = source.back_up(1, "backups").await;
-    let refused = restore(&target, &before, &["--later-deletes", "apply"]).await;
-    assert!(!refused.status.success() && format!("{refused:?}").contains(&format!("back: {request}")), "{refused:?}");
-    assert!(restore(&target, &after, &[]).await.status.success());
+    source.back_up(1, "backups").await;
+    let warned = restore(&target, &before).await;
+    assert!(
+        warned.status.success() && format!("{warned:?}").contains(&format!("this backup: {request}")),
+        "{warned:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_refuses_a_backup_whose_finished_delete_the_store_has_lost() {
+    let (source, target) = tokio::join!(Source::start(1, "0s"), TestCluster::start(1, ""));
+    let ((id, _), request) = (source.back_up(1, "backups").await, source.delete_marked().await);
+    source.wait_for_request("the request is done", is_done).await;
+    source.back_up(1, "backups").await;
+    fs::remove_dir_all(source.path("backups/deletes")).unwrap();
+    let (store, node) = (url(&source.path("backups")), target.url(1));
+    let restore = ["restore", "--from", &store, "--to", &node, "--later-deletes", "apply", "--backup", &id];
+    assert!(run_failing(&restore, &[]).await.contains(&format!("brings their records back: {request}")));
+    run_ok(&restore[..5], &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

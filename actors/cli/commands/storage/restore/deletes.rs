@@ -62,18 +62,18 @@ impl<'a> Requests<'a> {
         Ok(Self { manifest, source, relatives, saved_by_target, target })
     }
 
-    /// Fails if the store lacks a request that the newest backup of this or a related cluster names as finished, unless that is ignored.
+    /// Fails if the store lacks a request that the cluster's newest backup names as finished, unless that is ignored.
     pub(super) async fn check_complete(&self, store: &BackupStore, choice: Option<LaterDeletes>) -> Result<()> {
-        let (saved, manifest, mut lost) = (self.ids(), self.manifest, BTreeSet::new());
-        for history in newest_histories(store, manifest.cluster()).await? {
-            lost.extend(history.inherited_deletes);
-        }
+        let (saved, manifest) = (self.ids(), self.manifest);
         let inherited = manifest.history.as_ref().map_or(&[][..], |history| &history.inherited_deletes);
-        lost.retain(|id| !saved.contains(id) && !inherited.contains(id));
-        // An open request may have been cancelled, and an older backup does not say which ones preceded it.
-        let open = manifest.deletes.iter().flat_map(|deletes| &deletes.pending);
-        let mut doubtful: BTreeSet<_> =
-            open.filter(|id| !saved.contains(*id) && !lost.contains(*id)).cloned().collect();
+        let is_missing = |id: &String| !saved.contains(id) && !inherited.contains(id);
+        let newest = store.newest(manifest.cluster()).await?.and_then(|newest| newest.history).unwrap_or_default();
+        let mut lost: BTreeSet<_> = newest.inherited_deletes.into_iter().filter(is_missing).collect();
+        // A request that was open, or that a relative has applied, may have been cancelled. An older backup does not say which preceded it.
+        let applied =
+            newest_histories(store, manifest.cluster()).await?.into_iter().flat_map(|it| it.inherited_deletes);
+        let open = manifest.deletes.iter().flat_map(|deletes| deletes.pending.clone());
+        let mut doubtful: BTreeSet<_> = applied.chain(open).filter(|id| is_missing(id) && !lost.contains(id)).collect();
         if manifest.history.is_none() {
             doubtful.append(&mut lost);
         }
