@@ -227,7 +227,8 @@ async fn an_empty_tier_is_repaired_only_once_it_is_adopted() {
     let (tier, backups, node) = (url(&mount), url(&source.path("backups")), source.world.url(1));
     let repair = ["tier", "repair", &tier, "--from", &backups, "--node", &node];
     assert!(run_failing(&repair, &[]).await.contains("Mount the right one") && files(&mount, "").is_empty());
-    source.change_store(&["adopt", &tier]).await.unwrap();
+    source.assert_refused(&["adopt", &tier], "If it was emptied for good").await;
+    source.change_store(&["adopt", &tier, "--accept-data-loss"]).await.unwrap();
     run_ok(&repair, &[]).await;
     assert_eq!(records_of(&source.world, "api").await, original);
 }
