@@ -158,6 +158,7 @@ async fn a_node_that_is_in_no_cluster_does_not_answer_for_one() {
         ("tenant set acme --streams 5", ""),
         ("tenant list", "acme"),
         ("node list", "active"),
+        ("queries list", "no queries are running"),
         ("shard list --json", "leader"),
         ("shard transfer-leader 0 --to 1", ""),
         ("shard split-brain-check", "1 nodes agree"),

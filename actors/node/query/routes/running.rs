@@ -16,7 +16,7 @@ use crate::http::common::response::json;
 use crate::http::common::urls::node_urls;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes, path_param};
-use crate::metadata::routes::catalogue::audited;
+use crate::metadata::routes::catalogue::{audited, formed_cluster};
 use crate::peers::call::PeerRequestError;
 use crate::query::remote::{CancelQuery, ListQueries};
 use crate::query::running::{QueryVisibility, RunningQueries, node_of_query};
@@ -55,6 +55,7 @@ fn describe(error: &PeerRequestError) -> String {
 
 async fn list(running: RunningQueries, request: Request) -> Result<Response, RequestError> {
     let (visibility, nodes) = (visibility(&request)?, nodes(&running));
+    formed_cluster(running.context())?;
     let list = |node| running.context().ask(node, &running, ListQueries::List { visibility: visibility.clone() });
     let lists = join_all(nodes.iter().copied().map(list)).await;
     let mut all = QueriesReport::default();
