@@ -29,6 +29,7 @@ const BASE: &[Rule] = &[
     ("limits", ""),
     ("matcher", ""),
     ("mutant", ""),
+    ("random", ""),
     ("text", ""),
     ("units", ""),
     ("versioned", ""),

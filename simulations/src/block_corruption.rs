@@ -6,7 +6,7 @@ use millpond_core::block::l1::{BlockEncoder, SealedBlockReader};
 use millpond_core::block::rows::ColumnProjection;
 use millpond_core::limits::FRAME_BYTES_MAX;
 use millpond_core::link::{FrameHeader, FrameKind};
-use millpond_core::storage::lossy::SeededRng;
+use millpond_core::random::SeededRng;
 use millpond_core::transfer::wire::SegmentBlockResponse;
 
 /// Corrupts a network frame that carries a segment block, with a probability of `share` in 1,000. Returns `None` if the frame is unchanged.

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use millpond_actors::runtime::clock::Clock;
 use millpond_actors::runtime::env::{BlockingExecutor, ExitReason, ProcessHalter, RandomSource, ThreadPoolKind};
-use millpond_core::storage::lossy::{LossyDisk, SeededRng};
+use millpond_core::random::SeededRng;
+use millpond_core::storage::lossy::LossyDisk;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -19,7 +19,7 @@ mod sickness;
 mod storage;
 mod upgrade;
 
-use millpond_core::storage::lossy::SeededRng;
+use millpond_core::random::SeededRng;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::case::SimulationCase;

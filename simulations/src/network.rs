@@ -9,7 +9,7 @@ use millpond_actors::peers::links::PeerLinks;
 use millpond_actors::runtime::env::{PeerFrame, PeerLink};
 use millpond_core::cluster::DuplicateProcessDecision;
 use millpond_core::id::NodeId;
-use millpond_core::storage::lossy::SeededRng;
+use millpond_core::random::SeededRng;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::block_corruption;

@@ -19,8 +19,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use millpond_agent::spool::{DIR, NewBatch, PositionChange, Positions, Spool, SpoolError, SpoolOptions, SpooledBatch};
+use millpond_core::random::SeededRng;
 use millpond_core::storage::disk::{Disk as _, OpenMode};
-use millpond_core::storage::lossy::{LossyDisk, SeededRng};
+use millpond_core::storage::lossy::LossyDisk;
 
 /// The default number of steps per seed.
 pub const STEPS: u32 = 1_500;

@@ -13,9 +13,10 @@ use bytes::Bytes;
 use millpond_core::class::ErrorClass;
 use millpond_core::entry::{HardState, RaftEntry, RaftEntryKind, RaftPosition, RecoveredRaftLog};
 use millpond_core::id::{RaftIndex, ReplicaId, ShardId, Term};
+use millpond_core::random::SeededRng;
 use millpond_core::storage::disk::Disk;
 use millpond_core::storage::error::StorageError;
-use millpond_core::storage::lossy::{LossyDisk, SeededRng};
+use millpond_core::storage::lossy::LossyDisk;
 use millpond_core::storage::wal::{RaftLogOp, Wal, WalOptions};
 
 use crate::model::{RaftLogChange, RaftLogId, WalModel, describe, last_index, steps};

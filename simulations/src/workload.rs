@@ -21,7 +21,7 @@ use axum::http::{Method, StatusCode};
 use bytes::Bytes;
 use millpond_core::access::SINGLE_TENANT;
 use millpond_core::id::{Offset, ShardId};
-use millpond_core::storage::lossy::SeededRng;
+use millpond_core::random::SeededRng;
 use millpond_testbed::encoders::IngestWireFormat;
 use serde::Deserialize;
 use serde_json::{Value, json};

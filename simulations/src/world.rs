@@ -458,7 +458,7 @@ fn wal_options(case: &SimulationCase) -> WalOptions {
 fn parts(case: &SimulationCase, id: u64, start: Instant) -> SimNodeOptions {
     let knobs = &case.knobs;
     let seed = |name: &str| stream(case.seed, &format!("node {id} {name}"));
-    let mut rng = millpond_core::storage::lossy::SeededRng::new(seed("clock"));
+    let mut rng = millpond_core::random::SeededRng::new(seed("clock"));
     let skew = i64::try_from(rng.below(2 * knobs.skew_ms + 1)).unwrap_or(0) - i64::try_from(knobs.skew_ms).unwrap_or(0);
     let mut isolated = RestartPolicy { intensity: knobs.restart_intensity, ..RestartPolicy::ISOLATED };
     isolated.after_budget = RestartLimitAction::DownThenRetry(Duration::from_millis(knobs.down_ms));

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use millpond_core::id::{NodeId, Offset, ShardId};
-use millpond_core::storage::lossy::SeededRng;
+use millpond_core::random::SeededRng;
 use millpond_simulations::history::{AppendResult, ClientHistory, HistoryLogicalTime, SentRecord, StoredRecord, check};
 use todc_utils::{Action, Specification, WGLChecker};
 

@@ -31,6 +31,7 @@ pub mod matcher;
 pub mod memory;
 #[cfg(debug_assertions)]
 pub mod mutant;
+pub mod random;
 pub mod record;
 pub mod retention;
 pub mod routing;

@@ -8,6 +8,7 @@
 //! Stored indexes depend on these keys, so their derivation must not change.
 
 use memchr::memmem;
+use millpond_base::random::mix;
 
 use super::BlockError;
 use super::bloom::TenantSalt;
@@ -26,12 +27,6 @@ pub struct LongIdKeys(Vec<u64>);
 
 fn is_id_byte(byte: u8) -> bool {
     byte.is_ascii_hexdigit() || byte == b'-'
-}
-
-fn mix(bits: u64) -> u64 {
-    let bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    bits ^ (bits >> 31)
 }
 
 /// Returns the rank of a substring; the lowest in a window is its minimizer. Tracers pad 64-bit IDs with zeros, and a minimizer in the

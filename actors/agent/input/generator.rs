@@ -1,29 +1,27 @@
 //! Generates sample lines for tests, benchmarks and the demo.
 
+use millpond_base::random::SeededRng;
+
 use super::InputLogLine;
 
 /// A deterministic generator of realistic service log lines.
 #[derive(Clone, Debug)]
 pub struct LineGenerator {
-    state: u64,
+    rng: SeededRng,
 }
 
 impl LineGenerator {
     pub fn new(seed: u64) -> Self {
-        Self { state: seed }
+        Self { rng: SeededRng::new(seed) }
     }
 
     pub fn lines(&mut self, count: usize) -> Vec<InputLogLine> {
         (0..count).map(|_| self.line()).collect()
     }
 
-    /// Returns the next random number (splitmix64).
+    /// Returns the next random number.
     pub fn next_u64(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.state;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.rng.next_u64()
     }
 
     fn below(&mut self, bound: u64) -> u64 {

@@ -1,6 +1,6 @@
 //! The fuzzer's random generator and format-independent byte mutations.
 
-use millpond_core::storage::lossy::SeededRng;
+use millpond_core::random::SeededRng;
 
 /// The size up to which mutations grow an input.
 pub(super) const INPUT_BYTES_MAX: usize = 64 << 10;

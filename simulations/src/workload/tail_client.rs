@@ -9,7 +9,7 @@ use millpond_core::id::{Offset, ShardId};
 use millpond_core::query::ast::{LogExpr, LogQlExpr};
 use millpond_core::query::merge::ResultRecord;
 use millpond_core::query::parser;
-use millpond_core::storage::lossy::SeededRng;
+use millpond_core::random::SeededRng;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{ClientWorkload, line};

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use raft::eraftpb;
 use raft::{GetEntriesContext, RaftState, RawNode, StateRole};
 
-use self::start::{SplitMix64, check_recovered, raft_config};
+use self::start::{check_recovered, election_rng, raft_config};
 use super::changes;
 use super::guard::RaftMessageValidator;
 use super::message::{RaftMessage, RaftMessageKind, entry_from_raft};
@@ -36,6 +36,7 @@ use crate::entry::{GroupMembership, HardState, RaftEntry, RaftEntryKind, RaftPos
 use crate::id::{RaftIndex, ReplicaId, ShardId, Term};
 use crate::limits;
 use crate::mutant;
+use crate::random::SeededRng;
 
 pub use self::start::{RaftTuning, ReplicaOptions, hard_state_after_snapshot};
 pub use self::status::{FollowerReplicationState, RaftFollowerStatus, ReplicaStatus};
@@ -70,7 +71,7 @@ pub struct RaftReplica {
     configurations: BTreeMap<RaftIndex, GroupMembership>,
     knobs: RaftTuning,
     raw: RawNode<RaftLogStorage>,
-    rng: SplitMix64,
+    rng: SeededRng,
     /// The randomized election timeout, with the term and role it was generated for. It overrides raft-rs's own unseeded timeout after
     /// every call.
     timeout: (Term, StateRole, usize),
@@ -137,7 +138,7 @@ impl RaftReplica {
             members,
             knobs,
             raw,
-            rng: SplitMix64::new(seed, shard, id),
+            rng: election_rng(seed, shard, id),
             timeout: (term, StateRole::Follower, 0),
             reported_role: (RaftRole::Follower, term, None),
             pending: VecDeque::new(),
@@ -428,7 +429,7 @@ impl RaftReplica {
     fn randomize_election_timeout(&mut self) {
         let now = (self.term(), self.raw.raft.state);
         if (self.timeout.0, self.timeout.1) != now || self.timeout.2 == 0 {
-            let spread = self.rng.next() % self.knobs.election_ticks as u64;
+            let spread = self.rng.next_u64() % self.knobs.election_ticks as u64;
             self.timeout = (now.0, now.1, self.knobs.election_ticks + spread as usize);
         }
         self.raw.raft.set_randomized_election_timeout(self.timeout.2);

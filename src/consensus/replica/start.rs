@@ -8,6 +8,7 @@ use super::super::changes;
 use crate::entry::{GroupMembership, HardState, RaftEntryKind, RaftPosition, RecoveredRaftLog};
 use crate::id::{BootId, Incarnation, RaftIndex, ReplicaId, ShardId, Term};
 use crate::limits;
+use crate::random::SeededRng;
 
 /// Raft tuning parameters. The defaults are the constants of the same names in `limits`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,25 +58,9 @@ pub struct ReplicaOptions {
     pub knobs: RaftTuning,
 }
 
-/// A deterministic random number generator (splitmix64) for election timeouts.
-#[derive(Debug)]
-pub(super) struct SplitMix64(u64);
-
-impl SplitMix64 {
-    /// Mixes the shard and replica ids into the seed, so that replicas with the same seed do not campaign in lockstep.
-    pub(super) fn new(seed: u64, shard: ShardId, id: ReplicaId) -> Self {
-        let mut rng = Self(seed ^ u64::from(shard.0));
-        rng.0 = rng.next() ^ id.0;
-        rng
-    }
-
-    pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
+/// Mixes the shard and replica ids into the seed, so that replicas with the same seed do not campaign in lockstep.
+pub(super) fn election_rng(seed: u64, shard: ShardId, id: ReplicaId) -> SeededRng {
+    SeededRng::new(SeededRng::new(seed ^ u64::from(shard.0)).next_u64() ^ id.0)
 }
 
 pub(super) fn raft_config(id: ReplicaId, applied: RaftIndex, knobs: RaftTuning) -> raft::Config {

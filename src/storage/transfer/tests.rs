@@ -6,13 +6,14 @@ use bytes::Bytes;
 use millpond_base::entry::{RaftPosition, SegmentMeta};
 use millpond_base::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond_base::limits::{TRANSFER_CHUNK_BYTES, TRANSFER_CHUNKS_IN_FLIGHT, TRANSFER_ROUNDS_MAX, TRANSFER_TICK};
+use millpond_base::random::SeededRng;
 use proptest::prelude::*;
 
 use super::wire::{ManifestScope, SnapshotChunkRequest, SnapshotManifest};
 use super::*;
 use crate::bundle::tests::bundle_all;
 use crate::disk::Disk;
-use crate::lossy::{LossyDisk, SeededRng};
+use crate::lossy::LossyDisk;
 use crate::segment::{Segment, shard_dir};
 use crate::snapshot;
 use crate::snapshot_transfer::tests::{seal, write_snapshot};

@@ -32,8 +32,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millpond_base::entry::{HardState, RaftEntry, RaftPosition, RecoveredRaftLog};
 use millpond_base::id::{RaftIndex, ReplicaId, ShardId};
-use millpond_base::limits;
-use millpond_base::mutant;
+use millpond_base::{limits, mutant, random};
 
 use self::files::{PreallocatedWalFile, WalFilePool};
 use self::format::{
@@ -672,10 +671,7 @@ fn record_bytes(item: &WalRecord, payload: &Bytes) -> u64 {
 
 /// Derives a salt that differs for each use of a file (splitmix64).
 fn salt(seed: u64, generation: u64) -> u64 {
-    let mut mixed = seed.wrapping_add(generation.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
+    random::mix(seed.wrapping_add(generation.wrapping_mul(random::INCREMENT)))
 }
 
 /// Converts a change to WAL records and returns them with the Raft log's new last index. The hard state comes first, so that recovery never
