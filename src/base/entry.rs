@@ -27,6 +27,13 @@ pub enum RaftEntryKind {
     JointConfiguration = 2,
 }
 
+impl RaftEntryKind {
+    /// Returns the kind with this number in the WAL or in a Raft message.
+    pub fn from_code(code: u8) -> Option<Self> {
+        [Self::Normal, Self::Configuration, Self::JointConfiguration].into_iter().find(|kind| *kind as u8 == code)
+    }
+}
+
 /// An entry in a group's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftEntry {

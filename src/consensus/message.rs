@@ -205,7 +205,7 @@ impl RaftMessage {
         let mut index = header.index.0;
         for (term, kind, length) in &header.entries {
             let Some(next) = index.checked_add(1) else { return refuse("the index overflows") };
-            let Some(kind) = entry_kind_from_code(*kind) else { return refuse("unknown entry kind") };
+            let Some(kind) = RaftEntryKind::from_code(*kind) else { return refuse("unknown entry kind") };
             let length = *length as usize;
             if length > payloads.len() {
                 return refuse("the payloads are truncated");
@@ -298,12 +298,6 @@ fn parse(input: usize, header: &[u8]) -> Result<RaftMessageHeader<'_>, Consensus
 
 fn undecodable(bytes: usize, what: &'static str) -> ConsensusError {
     ConsensusError::Undecodable { bytes, what, source: None }
-}
-
-fn entry_kind_from_code(code: u8) -> Option<RaftEntryKind> {
-    [RaftEntryKind::Normal, RaftEntryKind::Configuration, RaftEntryKind::JointConfiguration]
-        .into_iter()
-        .find(|kind| *kind as u8 == code)
 }
 
 pub(super) fn entry_to_raft(entry: RaftEntry) -> eraftpb::Entry {

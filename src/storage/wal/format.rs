@@ -279,7 +279,9 @@ pub(super) fn decode(record: &[u8], chain: u32) -> Option<(RaftLogId, WalRecord)
         (1, 0) => {
             WalRecord::Mark { durable: WalPosition { generation: term, offset: index }, first: u64_at(payload, 8)? }
         }
-        (2, kind) => WalRecord::Entry { index: RaftIndex(index), term: Term(term), kind: entry_kind(kind)? },
+        (2, kind) => {
+            WalRecord::Entry { index: RaftIndex(index), term: Term(term), kind: RaftEntryKind::from_code(kind)? }
+        }
         (3, 0) => WalRecord::HardState(HardState {
             term: Term(term),
             vote: vote(u64_at(payload, 0)?),
@@ -313,12 +315,6 @@ fn mark_checksum(salt: u64, position: WalPosition, durable: WalPosition, first: 
     [salt, position.generation, position.offset, durable.generation, durable.offset, first]
         .iter()
         .fold(0, |sum, number| crc32c_append(sum, &number.to_le_bytes()))
-}
-
-fn entry_kind(code: u8) -> Option<RaftEntryKind> {
-    [RaftEntryKind::Normal, RaftEntryKind::Configuration, RaftEntryKind::JointConfiguration]
-        .into_iter()
-        .find(|kind| *kind as u8 == code)
 }
 
 fn vote_number(state: &HardState) -> u64 {
