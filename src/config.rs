@@ -28,6 +28,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::id::NodeId;
 use crate::limits;
+use crate::routing::ShardRoutingStrategy;
 
 pub use access::{CertificateGrant, ClaimGrant, ClaimValue, JwtAlgorithm, JwtIssuer};
 pub use alerts::{AlertSettings, ReceiverSettings, ReceiverUrl};
@@ -117,30 +118,6 @@ fn security_requirement(key: &str) -> &'static str {
     }
 }
 
-/// The strategy for assigning a stream's records to shards.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ShardRouting {
-    /// By the hash of the stream's tenant and labels. A stream stays in one shard and in order.
-    #[default]
-    Hash,
-    /// Round-robin over the batches of a request. Balances load, but does not order a stream.
-    RoundRobin,
-    /// Pseudo-random, derived from the idempotency key and the batch's position in the request. Balances load without a shared counter, but
-    /// does not order a stream.
-    Random,
-}
-
-impl ShardRouting {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Hash => "hash",
-            Self::RoundRobin => "round-robin",
-            Self::Random => "random",
-        }
-    }
-}
-
 /// The format of the server log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -173,7 +150,7 @@ pub struct ClusterConfigFile {
     name: ConfigName,
     shards: Option<u32>,
     replication: Option<u32>,
-    routing: Option<ShardRouting>,
+    routing: Option<ShardRoutingStrategy>,
     cookie: Option<ClusterCookie>,
     rehome_after: Option<ConfigDuration>,
     rebalance: Option<bool>,
@@ -306,7 +283,7 @@ pub struct ClusterSettings {
     pub shards: u32,
     /// The initial replication factor. Once the cluster exists, its replicated state is authoritative.
     pub replication: u32,
-    pub routing: ShardRouting,
+    pub routing: ShardRoutingStrategy,
     /// A shared value that keeps nodes of different clusters from connecting.
     pub cookie: ClusterCookie,
     /// How long a node may be unreachable before its replicas are moved to other nodes.

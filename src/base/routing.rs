@@ -7,6 +7,7 @@ mod family;
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use crate::id::{IdempotencyKey, ShardId};
@@ -22,15 +23,28 @@ const ROW_BYTES: usize = 16;
 pub const FIELD_BYTES: usize = 8;
 
 /// The way that records are assigned to shards.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum ShardRoutingStrategy {
     /// A hash of the tenant and labels selects the shard. A stream stays in one shard and keeps its order across requests.
     #[default]
     Hash,
-    /// A request's parts go to consecutive shards, starting at one derived from its key.
+    /// A request's parts go to consecutive shards, starting at one derived from its key. Balances load, but does not order a stream.
     RoundRobin,
-    /// Each part goes to a shard derived from a hash of the key and the part's number.
+    /// Each part goes to a shard derived from a hash of the key and the part's number. Balances load without a shared counter, but does
+    /// not order a stream.
     Random,
+}
+
+impl ShardRoutingStrategy {
+    /// Returns the name in the cluster file.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Hash => "hash",
+            Self::RoundRobin => "round-robin",
+            Self::Random => "random",
+        }
+    }
 }
 
 /// The idempotency key of a request.

@@ -1,8 +1,5 @@
 //! The service that accepts records: the ingesters and the HTTP endpoints of all ingest protocols.
 
-use millpond_core::config::ShardRouting;
-use millpond_core::routing::ShardRoutingStrategy;
-
 use super::IngestAdmission;
 use super::handler::IngestHandler;
 use super::ingester::{Ingester, IngesterArguments, IngesterMessage};
@@ -35,11 +32,7 @@ pub fn service(context: &NodeContext, admission: &IngestAdmission, handler: &Ing
 }
 
 fn ingester(context: &NodeContext, address: &ActorAddress<IngesterMessage>) -> ChildSpec {
-    let strategy = match context.config().cluster.routing {
-        ShardRouting::Hash => ShardRoutingStrategy::Hash,
-        ShardRouting::RoundRobin => ShardRoutingStrategy::RoundRobin,
-        ShardRouting::Random => ShardRoutingStrategy::Random,
-    };
+    let strategy = context.config().cluster.routing;
     let context = context.clone();
     ChildSpec::new::<Ingester>(address, context.env.knobs.isolated, move || IngesterArguments {
         config: context.config.subscribe(),
