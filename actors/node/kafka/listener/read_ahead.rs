@@ -7,7 +7,7 @@
 //! their turn meanwhile.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use millpond_core::id::{RaftIndex, ShardId};
@@ -17,7 +17,7 @@ use millpond_core::limits;
 use tokio::time::{Instant, sleep_until};
 
 use crate::query::ConsumerReadInfo;
-use crate::runtime::supervision::spawn_for_request;
+use crate::runtime::supervision::{lock_unpoisoned, spawn_for_request};
 
 type Pages = VecDeque<Page<Bytes>>;
 
@@ -64,10 +64,6 @@ struct KeptPages {
     is_requested: bool,
 }
 
-fn lock(pages: &Mutex<Pages>) -> MutexGuard<'_, Pages> {
-    pages.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The state of one connection.
 #[derive(Default)]
 pub(super) struct ReadAhead {
@@ -105,7 +101,7 @@ impl ReadAhead {
     /// Drops the pages unless they hold at this fence, start at this offset, and can fit in a response.
     pub(super) fn validate(&mut self, fence: RaftIndex, from: u64, limit: PageLimit) {
         let Some(kept) = &self.kept else { return };
-        let can_fit = lock(&kept.pages).front().is_some_and(|page| !limit.is_first || fits(page, limit));
+        let can_fit = lock_unpoisoned(&kept.pages).front().is_some_and(|page| !limit.is_first || fits(page, limit));
         if (kept.fence, kept.from) != (fence, from) || !can_fit {
             self.discard();
         }
@@ -114,7 +110,7 @@ impl ReadAhead {
     /// Returns the next page, unless the response has no room for it.
     pub(super) fn take(&mut self, limit: PageLimit) -> Option<Page<Bytes>> {
         let kept = self.kept.as_mut()?;
-        let mut pages = lock(&kept.pages);
+        let mut pages = lock_unpoisoned(&kept.pages);
         pages.front().filter(|page| fits(page, limit))?;
         let (page, is_last) = (pages.pop_front()?, pages.is_empty());
         drop(pages);
@@ -167,7 +163,7 @@ impl ReadAhead {
         let expiring = Arc::downgrade(&pages);
         spawn_for_request(async move {
             sleep_until(expires).await;
-            expiring.upgrade().inspect(|pages| lock(pages).clear());
+            expiring.upgrade().inspect(|pages| lock_unpoisoned(pages).clear());
         });
         self.kept = Some(KeptPages { partition: partition.clone(), from, fence, expires, pages, is_requested: true });
     }
@@ -255,7 +251,7 @@ mod tests {
     async fn unused_pages_are_freed_without_a_request_and_reading_ahead_pauses() {
         let mut ahead = keeping();
         tokio::time::advance(limits::KAFKA_READ_AHEAD_LIFETIME).await;
-        while !lock(&ahead.kept.as_ref().unwrap().pages).is_empty() {
+        while !lock_unpoisoned(&ahead.kept.as_ref().unwrap().pages).is_empty() {
             tokio::task::yield_now().await;
         }
         ahead.begin([(&partition(0), 10)].into_iter());

@@ -3,7 +3,7 @@
 //! The status has been sent by then. The error aborts the connection, so the response never looks complete.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 
 use axum::body::{Body, HttpBody};
@@ -12,7 +12,7 @@ use hyper::body::Frame;
 use millpond_api::queries::QueryState;
 
 use crate::query::running::{CancelledByOperator, QueryOutcome, QueryRegistration};
-use crate::runtime::supervision::{AbortOnDrop, spawn_for_request};
+use crate::runtime::supervision::{AbortOnDrop, lock_unpoisoned, spawn_for_request};
 
 pub(super) fn body(body: Body, registration: QueryRegistration) -> Body {
     let progress = registration.progress().clone();
@@ -23,7 +23,7 @@ pub(super) fn body(body: Body, registration: QueryRegistration) -> Body {
     let watch = spawn_for_request(async move {
         progress.cancelled().await;
         let Some(shared) = shared.upgrade() else { return };
-        let Sending { unsent, waker } = std::mem::take(&mut *locked(&shared));
+        let Sending { unsent, waker } = std::mem::take(&mut *lock_unpoisoned(&shared));
         drop(unsent);
         if let Some(waker) = waker {
             waker.wake();
@@ -39,10 +39,6 @@ struct Sending {
     waker: Option<Waker>,
 }
 
-fn locked(sending: &Mutex<Sending>) -> MutexGuard<'_, Sending> {
-    sending.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 struct CancellableBody {
     sending: Arc<Mutex<Sending>>,
     _watch: AbortOnDrop,
@@ -54,7 +50,7 @@ impl HttpBody for CancellableBody {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let cancelled = || Poll::Ready(Some(Err(axum::Error::new(CancelledByOperator))));
-        let mut sending = locked(&self.sending);
+        let mut sending = lock_unpoisoned(&self.sending);
         sending.waker = Some(cx.waker().clone());
         let Some((body, registration)) = &mut sending.unsent else { return cancelled() };
         let (frame, progress) = (ready!(Pin::new(body).poll_frame(cx)), registration.progress());

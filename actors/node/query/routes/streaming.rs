@@ -4,7 +4,7 @@
 //! too long, the body fails, so a truncated result never looks complete.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use axum::body::Body;
@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use crate::query::{QueryReply, UnencodedQueryReply};
-use crate::runtime::supervision::spawn_for_request;
+use crate::runtime::supervision::{lock_unpoisoned, spawn_for_request};
 
 pub(super) fn body(reply: QueryReply) -> Body {
     let Some(rest) = reply.rest else { return Body::from(reply.first) };
@@ -34,15 +34,11 @@ struct UnsentQueryResult {
     last_read: Instant,
 }
 
-fn locked(sending: &Mutex<UnsentQueryResult>) -> MutexGuard<'_, UnsentQueryResult> {
-    sending.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Frees a result that its client is not reading. The timeout is shorter if other queries are waiting for memory.
 async fn watch(sending: Arc<Mutex<UnsentQueryResult>>) {
     loop {
         let slow_at = {
-            let mut sending = locked(&sending);
+            let mut sending = lock_unpoisoned(&sending);
             let Some(rest) = &sending.rest else { return };
             let patience = if rest.has_memory_pressure() {
                 limits::RESPONSE_STALL_TIMEOUT_LOW_MEMORY
@@ -70,7 +66,7 @@ struct QueryResultBody {
 impl Drop for QueryResultBody {
     fn drop(&mut self) {
         self.watch.abort();
-        locked(&self.sending).rest = None;
+        lock_unpoisoned(&self.sending).rest = None;
     }
 }
 
@@ -84,7 +80,7 @@ impl hyper::body::Body for QueryResultBody {
     type Error = SlowClientError;
 
     fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, SlowClientError>>> {
-        let mut sending = locked(&self.sending);
+        let mut sending = lock_unpoisoned(&self.sending);
         sending.last_read = Instant::now();
         let piece = match (sending.first.take(), &mut sending.rest) {
             (Some(first), _) => Some(Ok(first)),

@@ -32,6 +32,7 @@ pub use address::{ActorAddress, SelfRef, UndeliveredMessage};
 pub use budget::{RestartBudget, RestartDecision, RestartLimitAction, RestartPolicy};
 pub use children::{ChildSpec, SupervisedChildren, SupervisorActor, SupervisorMessage};
 pub use history::{NodeEventHistory, NodeEventKind, NodeHistoryEvent};
+pub(crate) use record::lock_unpoisoned;
 pub use record::{ActorRecord, ActorRow};
 pub use root::{RootActorHandle, RootExit, spawn_root};
 pub use task::{AbortOnDrop, NoMessage, on_panic, spawn_for_request};

@@ -16,7 +16,7 @@ use super::progress::Progress;
 use crate::runtime::clock::Clock;
 use crate::runtime::timestamp;
 
-pub(super) fn lock_unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock_unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Critical sections never leave partial updates, so a poisoned lock is safe to use.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,7 +3,7 @@
 //! Every protocol reads and writes through a [`TlsSession`], so none of them has to know about revocation.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::task::Context;
 
 use futures_util::task::AtomicWaker;
@@ -12,6 +12,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::TlsStream;
 
 use super::LoadedTlsConfig;
+use crate::runtime::supervision::lock_unpoisoned;
 
 /// The certificate chain that a peer presented, and whether it is still trusted.
 #[derive(Debug)]
@@ -56,12 +57,8 @@ impl PeerCertificates {
 pub(super) struct TlsPeerRegistry(Mutex<Vec<Weak<PeerCertificates>>>);
 
 impl TlsPeerRegistry {
-    fn locked(&self) -> MutexGuard<'_, Vec<Weak<PeerCertificates>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn add(&self, peer: &Arc<PeerCertificates>) {
-        let mut peers = self.locked();
+        let mut peers = lock_unpoisoned(&self.0);
         // Prune closed connections before growing the list, so its size stays proportional to the open ones.
         if peers.len() == peers.capacity() {
             peers.retain(|peer| peer.strong_count() > 0);
@@ -73,7 +70,7 @@ impl TlsPeerRegistry {
 
     /// Closes the connections whose peers the reloaded TLS configuration no longer trusts, and returns their number.
     pub(super) fn reverify(&self, material: &LoadedTlsConfig) -> usize {
-        let open: Vec<Arc<PeerCertificates>> = self.locked().iter().filter_map(Weak::upgrade).collect();
+        let open: Vec<Arc<PeerCertificates>> = lock_unpoisoned(&self.0).iter().filter_map(Weak::upgrade).collect();
         open.iter().filter(|peer| peer.reverify(material)).count()
     }
 }
