@@ -83,6 +83,12 @@ impl EvalPoints {
         self.start.saturating_add(self.step.saturating_mul(i64::from(point)))
     }
 
+    /// Returns the index of the bucket that contains `time`, if each evaluation time starts one.
+    pub fn bucket(&self, time: i64) -> u32 {
+        let at = time.saturating_sub(self.start) / self.step;
+        u32::try_from(at).unwrap_or(0).min(self.count - 1)
+    }
+
     /// Shifts the evaluation times into the past by `offset`. Returns `None` on overflow.
     fn earlier(&self, offset: i64) -> Option<Self> {
         let points = Self { start: self.start.checked_sub(offset)?, ..*self };

@@ -306,15 +306,9 @@ impl PatternMiner {
         self.bytes
     }
 
-    /// Returns the index of the bucket that contains `time`.
-    pub fn bucket(&self, time: i64) -> u32 {
-        let at = time.saturating_sub(self.buckets.start) / self.buckets.step;
-        u32::try_from(at).unwrap_or(0).min(self.buckets.count - 1)
-    }
-
     /// Counts one line under its pattern. A line without words is ignored.
     pub fn count(&mut self, level: &str, line: &str, time: i64) {
-        let bucket = self.bucket(time);
+        let bucket = self.buckets.bucket(time);
         let same = |range: Range<usize>| Ok::<_, Infallible>(Some(Cow::Borrowed(&line[range])));
         let Ok(()) = self.count_template(level, line, &[(bucket, 1)], same);
     }

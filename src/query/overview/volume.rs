@@ -94,12 +94,6 @@ impl VolumeQuery {
             }
         }
     }
-
-    /// Returns the index of the bucket that contains `time`.
-    pub fn bucket(&self, time: i64) -> u32 {
-        let at = time.saturating_sub(self.buckets.start) / self.buckets.step;
-        u32::try_from(at).unwrap_or(0).min(self.buckets.count - 1)
-    }
 }
 
 /// Accumulates amounts per series and bucket. The result does not depend on the order of the inputs.
@@ -218,7 +212,7 @@ mod tests {
     #[test]
     fn timestamps_map_to_their_bucket() {
         let query = query(VolumeGrouping::Whole);
-        assert_eq!([100, 109, 110, 124].map(|time| query.bucket(time)), [0, 0, 1, 2]);
+        assert_eq!([100, 109, 110, 124].map(|time| query.buckets.bucket(time)), [0, 0, 1, 2]);
     }
 
     #[test]

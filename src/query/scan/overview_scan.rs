@@ -74,7 +74,7 @@ impl OverviewScanner {
         let (start, end) = self.time();
         let Self::Volume { query, tenant_label, volume } = self else { return false };
         let inside = span.min_timestamp >= start && span.max_timestamp < end;
-        if !inside || query.bucket(span.min_timestamp) != query.bucket(span.max_timestamp) {
+        if !inside || query.buckets.bucket(span.min_timestamp) != query.buckets.bucket(span.max_timestamp) {
             return false;
         }
         let mut held: Vec<Cow<'a, Stream>> = Vec::new();
@@ -89,7 +89,7 @@ impl OverviewScanner {
         }
         let Some(series) = same else { return false };
         let amount = VolumeAmount { bytes: span.raw_bytes, entries: span.rows };
-        series.iter().for_each(|series| volume.add(series, query.bucket(span.min_timestamp), amount));
+        series.iter().for_each(|series| volume.add(series, query.buckets.bucket(span.min_timestamp), amount));
         if !series.is_empty() {
             volume.count_chunk();
         }
@@ -136,7 +136,7 @@ fn add_volume(query: &VolumeQuery, tenant_label: bool, volume: &mut VolumeAccumu
         let stream = rows.stream_indexes()[row] as usize;
         let metadata: usize = rows.metadata(row).map(|(name, value)| name.len() + value.len()).sum();
         let amount = VolumeAmount { bytes: (rows.line(row).len() + metadata) as u64, entries: 1 };
-        let bucket = query.bucket(rows.timestamp(row));
+        let bucket = query.buckets.bucket(rows.timestamp(row));
         series[stream].iter().for_each(|series| volume.add(series, bucket, amount));
         met[stream] = true;
     }

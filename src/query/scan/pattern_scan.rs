@@ -155,7 +155,7 @@ impl TemplatePatternFeeder<'_> {
     fn count(&mut self, alike: &SimilarLines<'_, '_>, group: u32, rows: &[u32]) -> Result<(), BlockError> {
         let mut samples: Vec<(u32, u64)> = Vec::new();
         for row in rows {
-            let bucket = self.miner.bucket(self.times[*row as usize]);
+            let bucket = self.miner.buckets().bucket(self.times[*row as usize]);
             match samples.last_mut() {
                 Some((last, count)) if *last == bucket => *count += 1,
                 Some(_) | None => samples.push((bucket, 1)),
