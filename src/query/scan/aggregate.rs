@@ -4,14 +4,14 @@ use std::collections::btree_map::Entry;
 use std::mem::replace;
 
 use millpond_base::id::ShardId;
-use millpond_base::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX};
+use millpond_base::limits::QUERY_NUMBERS_MAX;
 use millpond_block::rows::{ColumnProjection, RecordsSummary};
 use millpond_block::selection::RowSelection;
 
 use super::chunk::OpenChunk;
 use super::segment_results::{SegmentOperator, decode_result};
 use super::windows::{PointShift, SlidingWindows, needs_lines, series_key, skip_rows};
-use super::{ChunkProgress, ScanControlFn};
+use super::{ChunkProgress, ScanControlFn, check_memory};
 use crate::ast::LabelGrouping;
 use crate::error::QueryError;
 use crate::partial::{PartialAggregateSeries, pairs};
@@ -146,10 +146,6 @@ impl UnwrapAggregator {
         self.aggregates.bytes() + self.set_aside.as_ref().map_or(0, |(_, all)| all.bytes()) + self.plan.bytes()
     }
 
-    fn check_memory(&self) -> Result<(), QueryError> {
-        if self.bytes() > QUERY_BYTES_MAX { Err(QueryError::Memory { max: QUERY_BYTES_MAX }) } else { Ok(()) }
-    }
-
     /// Aggregates the matching records of a chunk.
     pub(super) fn read(
         &mut self,
@@ -218,7 +214,7 @@ impl UnwrapAggregator {
         if self.aggregates.kind.buffers_samples() && self.aggregates.samples > QUERY_NUMBERS_MAX {
             return Err(QueryError::TooManyNumbers { max: QUERY_NUMBERS_MAX });
         }
-        self.check_memory().map(|()| skip_rows(rows, done))
+        check_memory(self.bytes()).map(|()| skip_rows(rows, done))
     }
 
     pub(super) fn finish(self) -> Vec<PartialAggregateSeries> {
@@ -247,6 +243,6 @@ impl SegmentOperator for UnwrapAggregator {
                 }
             }
         }
-        self.check_memory()
+        check_memory(self.bytes())
     }
 }

@@ -4,7 +4,6 @@
 //! on columns, and else by running the pipeline on each record.
 
 use millpond_base::label::Labels;
-use millpond_base::limits::QUERY_BYTES_MAX;
 use millpond_block::minutes::MINUTE;
 use millpond_block::rows::{ColumnProjection, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
@@ -14,7 +13,7 @@ use super::segment_results::{SegmentOperator, decode_result};
 use super::step_counts::StepCounts;
 use super::stream_filter::PerStreamCache;
 use super::windows::{PointShift, SlidingWindows, needs_lines, series_key, skip_rows};
-use super::{ChunkProgress, ScanControlFn};
+use super::{ChunkProgress, ScanControlFn, check_memory};
 use crate::ast::LabelGrouping;
 use crate::error::QueryError;
 use crate::partial::{CountTable, NameValuePairs};
@@ -108,20 +107,16 @@ impl WindowCounter {
     ) -> Result<ChunkProgress, QueryError> {
         let remaining = RowSelection::default();
         if let Some(matched) = self.count_by_minute(chunk)? {
-            return self.check_memory().map(|()| ChunkProgress { matched, remaining });
+            return check_memory(self.bytes()).map(|()| ChunkProgress { matched, remaining });
         }
         let mut rows = chunk.select_rows(&self.windows.covered())?;
         let matched = rows.len() as u64;
         chunk.apply_leading_filters(&self.pipeline, &mut self.plan, &mut rows)?;
         if rows.is_empty() || self.count_by_stream(chunk, &rows)? || self.count_by_value(chunk, &rows)? {
-            return self.check_memory().map(|()| ChunkProgress { matched, remaining });
+            return check_memory(self.bytes()).map(|()| ChunkProgress { matched, remaining });
         }
         let deferred = self.count_on_columns(chunk, &rows)?;
         Ok(ChunkProgress { matched, remaining: self.process_rows(chunk, deferred, control)? })
-    }
-
-    fn check_memory(&self) -> Result<(), QueryError> {
-        if self.bytes() > QUERY_BYTES_MAX { Err(QueryError::Memory { max: QUERY_BYTES_MAX }) } else { Ok(()) }
     }
 
     /// Runs the pipeline on rows that passed its leading filters, and counts them. Returns the rows that are still unprocessed.
@@ -142,7 +137,7 @@ impl WindowCounter {
                 Ok(())
             })?;
         }
-        self.check_memory().map(|()| skip_rows(rows, done))
+        check_memory(self.bytes()).map(|()| skip_rows(rows, done))
     }
 
     /// Returns true if the query's result can depend on a field with this name. The pipeline must need only stored data.
@@ -318,6 +313,6 @@ impl SegmentOperator for WindowCounter {
                 }
             }
         }
-        self.check_memory()
+        check_memory(self.bytes())
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use millpond_base::label::Labels;
-use millpond_base::limits::QUERY_BYTES_MAX;
 use millpond_block::rows::RecordsSummary;
 
+use super::check_memory;
 use super::chunk::OpenChunk;
 use crate::error::QueryError;
 use crate::partial::{NameValuePairs, PartialData, pairs};
@@ -79,7 +79,7 @@ impl LabelLister {
                 }
             }
         }
-        if self.bytes > QUERY_BYTES_MAX { Err(QueryError::Memory { max: QUERY_BYTES_MAX }) } else { Ok(()) }
+        check_memory(self.bytes)
     }
 
     pub(super) fn finish(self) -> PartialData {

@@ -52,7 +52,7 @@ use list::LabelLister;
 use millpond_base::entry::SegmentMeta;
 use millpond_base::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond_base::label::Labels;
-use millpond_base::limits::PARTIAL_BYTES;
+use millpond_base::limits::{PARTIAL_BYTES, QUERY_BYTES_MAX};
 use millpond_block::rows::RecordsSummary;
 use millpond_block::selection::RowSelection;
 use millpond_shard::{HeadBatch, HeadView};
@@ -258,6 +258,11 @@ impl ScanOperator {
             Self::Count(_) | Self::Aggregate(_) | Self::List(_) | Self::Overview(_) => RecordOrder::Offset.first(span),
         }
     }
+}
+
+/// Fails if an operator holds more than a query may.
+fn check_memory(bytes: usize) -> Result<(), QueryError> {
+    if bytes > QUERY_BYTES_MAX { Err(QueryError::Memory { max: QUERY_BYTES_MAX }) } else { Ok(()) }
 }
 
 fn record_collector(query: &LogQuery) -> Result<RecordCollector, QueryError> {

@@ -3,13 +3,12 @@
 use std::borrow::Cow;
 
 use millpond_base::label::Labels;
-use millpond_base::limits::QUERY_BYTES_MAX;
 use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 
-use super::IsCancelledFn;
 use super::chunk::OpenChunk;
 use super::field_scan::FieldScanner;
 use super::pattern_scan::PatternScanner;
+use super::{IsCancelledFn, check_memory};
 use crate::error::QueryError;
 use crate::overview::PartialOverview;
 use crate::overview::patterns::PatternWord;
@@ -111,7 +110,7 @@ impl OverviewScanner {
             Self::Patterns(scanner) | Self::Trends(scanner) => scanner.read(chunk, picked, stopped)?,
             Self::Fields(scanner) => scanner.read(chunk, picked, stopped)?,
         }
-        if self.bytes() > QUERY_BYTES_MAX { Err(QueryError::Memory { max: QUERY_BYTES_MAX }) } else { Ok(seen) }
+        check_memory(self.bytes()).map(|()| seen)
     }
 
     pub(super) fn finish(self) -> PartialOverview {
