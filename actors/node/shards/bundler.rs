@@ -19,7 +19,7 @@ use millpond_core::storage::snapshot_edit;
 use ractor::concurrency::oneshot;
 use tokio::time::Instant;
 
-use super::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
+use super::scrubber::{GroupFiles, ScrubberMessage, SuspectFile, scrubber_address};
 use crate::context::NodeContext;
 use crate::context::group_dir::GroupDirQueue;
 use crate::context::messages::ReplicaMessage;
@@ -38,16 +38,9 @@ pub enum BundlerMessage {
     PassEnded { unsaved: Vec<BundleMeta>, failed: bool },
 }
 
-#[derive(Clone, Debug)]
-pub struct BundlerArguments {
-    shard: ShardId,
-    dir: GroupDirQueue,
-    context: NodeContext,
-}
-
 #[derive(Debug)]
 pub struct Bundler {
-    arguments: BundlerArguments,
+    arguments: GroupFiles,
     /// The running pass, or the timer for the next one after a failure.
     task: Option<AbortOnDrop>,
     /// Whether the segments changed during the running pass.
@@ -57,7 +50,7 @@ pub struct Bundler {
 
 /// Returns the specification of the supervised actor that bundles a shard's segments.
 pub fn bundler_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQueue) -> ChildSpec {
-    let arguments = BundlerArguments { shard, dir: dir.clone(), context: context.clone() };
+    let arguments = GroupFiles { shard, dir: dir.clone(), context: context.clone() };
     ChildSpec::new::<Bundler>(&bundler_address(context, shard), context.env.knobs.isolated, move || arguments.clone())
 }
 
@@ -68,9 +61,9 @@ pub fn bundler_address(context: &NodeContext, shard: ShardId) -> ActorAddress<Bu
 
 impl Actor for Bundler {
     type Message = BundlerMessage;
-    type Arguments = BundlerArguments;
+    type Arguments = GroupFiles;
 
-    async fn pre_start(myself: &SelfRef<BundlerMessage>, arguments: BundlerArguments) -> Result<Self, ActorError> {
+    async fn pre_start(myself: &SelfRef<BundlerMessage>, arguments: GroupFiles) -> Result<Self, ActorError> {
         let mut state = Self { arguments, task: None, is_check_due: true, unsaved: Vec::new() };
         state.start_pass_if_due(myself);
         Ok(state)
@@ -106,7 +99,7 @@ impl Bundler {
 /// Bundles all segments of a shard that are ready.
 struct BundlingPass {
     myself: SelfRef<BundlerMessage>,
-    arguments: BundlerArguments,
+    arguments: GroupFiles,
     unsaved: Vec<BundleMeta>,
 }
 
@@ -155,7 +148,7 @@ impl BundlingPass {
 
     /// Returns the segments of the next bundle, or `None` if there are none or the replica is not serving.
     async fn next_segments(&self, unreadable: &BTreeSet<Offset>) -> Option<Vec<Arc<SegmentHandle>>> {
-        let BundlerArguments { shard, context, .. } = &self.arguments;
+        let GroupFiles { shard, context, .. } = &self.arguments;
         let (reply, view) = oneshot();
         context
             .state
@@ -235,7 +228,7 @@ impl BundlingPass {
         &self,
         work: impl FnOnce(&dyn Disk) -> Result<T, StateMachineError> + Send + 'static,
     ) -> Result<T, ActorError> {
-        let BundlerArguments { dir, context, .. } = &self.arguments;
+        let GroupFiles { dir, context, .. } = &self.arguments;
         dir.run_and_wait(&context.env, &self.myself, work).await
     }
 }

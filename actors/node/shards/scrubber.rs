@@ -75,8 +75,9 @@ pub enum FileCheckResult {
     NewSnapshotRequested,
 }
 
+/// The files of a group on this node, which its scrubber and its bundler work on.
 #[derive(Clone, Debug)]
-pub struct ScrubberArguments {
+pub struct GroupFiles {
     pub shard: ShardId,
     pub dir: GroupDirQueue,
     pub context: NodeContext,
@@ -98,7 +99,7 @@ pub struct Scrubber {
 
 /// Returns the specification of the supervised actor that finds and repairs a Raft group's damaged files.
 pub fn scrubber_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQueue) -> ChildSpec {
-    let arguments = ScrubberArguments { shard, dir: dir.clone(), context: context.clone() };
+    let arguments = GroupFiles { shard, dir: dir.clone(), context: context.clone() };
     ChildSpec::new::<Scrubber>(&scrubber_address(context, shard), context.env.knobs.isolated, move || arguments.clone())
 }
 
@@ -109,9 +110,9 @@ pub fn scrubber_address(context: &NodeContext, shard: ShardId) -> ActorAddress<S
 
 impl Actor for Scrubber {
     type Message = ScrubberMessage;
-    type Arguments = ScrubberArguments;
+    type Arguments = GroupFiles;
 
-    async fn pre_start(myself: &SelfRef<ScrubberMessage>, arguments: ScrubberArguments) -> Result<Self, ActorError> {
+    async fn pre_start(myself: &SelfRef<ScrubberMessage>, arguments: GroupFiles) -> Result<Self, ActorError> {
         drop(myself.cast_after(limits::SCRUB_FIRST_AFTER, ScrubberMessage::Round));
         Ok(Self {
             worker: ScrubWorker { myself: myself.clone(), arguments },
@@ -236,7 +237,7 @@ impl Scrubber {
 #[derive(Clone, Debug)]
 struct ScrubWorker {
     myself: SelfRef<ScrubberMessage>,
-    arguments: ScrubberArguments,
+    arguments: GroupFiles,
 }
 
 impl ScrubWorker {
@@ -245,13 +246,13 @@ impl ScrubWorker {
         &self,
         work: impl FnOnce(&dyn Disk, ShardId) -> Result<T, FileError> + Send + 'static,
     ) -> Result<T, ActorError> {
-        let ScrubberArguments { shard, ref dir, ref context } = self.arguments;
+        let GroupFiles { shard, ref dir, ref context } = self.arguments;
         dir.run_and_wait(&context.env, &self.myself, move |disk| work(disk, shard)).await
     }
 
     /// Returns the other nodes that have a replica of the group.
     fn sources(&self) -> Vec<NodeId> {
-        let ScrubberArguments { shard, context, .. } = &self.arguments;
+        let GroupFiles { shard, context, .. } = &self.arguments;
         let homes: BTreeSet<NodeId> =
             context.state.cluster().current().replica_locations(*shard).into_values().collect();
         homes.into_iter().filter(|node| *node != context.env.node).take(limits::TRANSFER_SOURCES_MAX).collect()
@@ -321,13 +322,13 @@ impl ScrubWorker {
     /// Returns true if the local replica is not serving. Only then must a newer snapshot be fetched in place of a damaged one, because a
     /// serving replica will soon write its own.
     fn is_stuck(&self) -> bool {
-        let ScrubberArguments { shard, context, .. } = &self.arguments;
+        let GroupFiles { shard, context, .. } = &self.arguments;
         context.state.shards().status(*shard).is_some_and(|status| status.phase != ReplicaPhase::Serving)
     }
 
     /// Fetches a newer snapshot and its segments, for the replica to restart from.
     async fn fetch_newer_snapshot(&self, damaged: RaftIndex) -> Result<(), ActorError> {
-        let ScrubberArguments { shard, context, .. } = &self.arguments;
+        let GroupFiles { shard, context, .. } = &self.arguments;
         let (notify, message) = oneshot::channel();
         let reply = SnapshotFetchReply::new(move |outcome| drop(notify.send(outcome)));
         let ask = SnapshotFetcherMessage::Fetch { at_least: damaged, sources: self.sources(), reply };
@@ -338,7 +339,7 @@ impl ScrubWorker {
 
     /// If the local replica leads a shard, requests a seal so that all replicas write a new snapshot. Returns true if it did.
     fn request_new_snapshot(&self, damaged: RaftIndex) -> bool {
-        let ScrubberArguments { shard, context, .. } = &self.arguments;
+        let GroupFiles { shard, context, .. } = &self.arguments;
         let leads = |status: ReplicaStatus| status.role == RaftRole::Leader && status.applied >= damaged;
         let leads = *shard != ShardId::METADATA && context.state.shards().status(*shard).is_some_and(leads);
         let replica = context.state.shards().replica(*shard).filter(|_| leads);
@@ -416,7 +417,7 @@ impl ScrubWorker {
     }
 
     fn notify_replica(&self, message: ReplicaMessage) {
-        let ScrubberArguments { shard, context, .. } = &self.arguments;
+        let GroupFiles { shard, context, .. } = &self.arguments;
         if let Some(replica) = context.state.shards().replica(*shard) {
             // A failed send is harmless: a replica that is not running opens the repaired files when it starts.
             let _ = replica.cast(message);
