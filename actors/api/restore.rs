@@ -27,6 +27,8 @@ pub enum RestoreStep {
     Begin,
     /// Sets tenant limits. If they include a retention, the response waits until every node has applied it.
     Limits(BTreeMap<String, TenantLimits>),
+    /// Seals every shard, so that later records begin a new segment. It needs cluster version 11.
+    Seal,
     /// Reports that all of the backup's records have been restored.
     End { records: u64 },
     /// Restores access tokens from the backup.

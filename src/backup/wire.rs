@@ -60,6 +60,8 @@ pub enum ExtendedRequest {
     CheckRollback { url: String, needs_proof: bool },
     /// Asks a shard's leader for the stored size of its records, and their first and next offsets. It needs cluster version 11.
     Size(ShardId),
+    /// Asks a shard's leader to seal its head. The response is `()`. It needs cluster version 11.
+    Seal(ShardId),
 }
 
 impl ExtendedRequest {

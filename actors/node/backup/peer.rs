@@ -66,6 +66,9 @@ pub(super) async fn respond(
             let bytes: u64 = sealed.map(|meta| meta.bytes).chain(unsealed).sum();
             Ok(ExtendedRequest::encode_response(&(bytes, view.first.0, view.end.0)))
         }
+        ExtendedRequest::Seal(shard) => {
+            seal::seal_head(context, shard).await.map(|_| ExtendedRequest::encode_response(&()))
+        }
         ExtendedRequest::SaveDeletes { url } => {
             deletes::save_here(context, &BackupLocation::new(&parse(url)?, context.env.node))
                 .await

@@ -74,14 +74,7 @@ pub async fn seal_and_lease(
     from: NodeId,
     shard: ShardId,
 ) -> Result<SealResponse, TransferRefusal> {
-    let ShardView { first, end, .. } = view(context, shard, true).await?;
-    let deadline = Instant::now() + limits::BACKUP_SEAL_WAIT;
-    while is_in_head(&view(context, shard, false).await?, end) {
-        if Instant::now() >= deadline {
-            return Err(TransferRefusal::Busy);
-        }
-        seal(context, shard).await?;
-    }
+    let (first, end) = seal_head(context, shard).await?;
     if end == Offset(0) {
         return Ok(SealResponse { end, manifest: None, tier: None });
     }
@@ -96,6 +89,19 @@ pub async fn seal_and_lease(
     let is_understood = context.state.cluster().version() >= ClusterVersion::TIERING || !tier.bundles.is_empty();
     let tier = is_understood.then(|| ShardTier { first: first.max(tier.first), ..tier });
     Ok(SealResponse { end, manifest: Some(ByteBuf::from(manifest.encode().to_vec())), tier })
+}
+
+/// Seals until every acknowledged record is in a segment. Returns the shard's first offset and the one after those records.
+pub(super) async fn seal_head(context: &NodeContext, shard: ShardId) -> Result<(Offset, Offset), TransferRefusal> {
+    let ShardView { first, end, .. } = view(context, shard, true).await?;
+    let deadline = Instant::now() + limits::BACKUP_SEAL_WAIT;
+    while is_in_head(&view(context, shard, false).await?, end) {
+        if Instant::now() >= deadline {
+            return Err(TransferRefusal::Busy);
+        }
+        seal(context, shard).await?;
+    }
+    Ok((first, end))
 }
 
 /// Reads the tier of the snapshot at `position`. That of another one would leave a gap before the local segments.

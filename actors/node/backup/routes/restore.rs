@@ -120,6 +120,13 @@ async fn step(context: NodeContext, request: Request) -> Result<Response, Reques
             settle_rules(&context).await?;
             format!("set limits for {}", tenants.into_keys().collect::<Vec<_>>().join(", "))
         }
+        RestoreStep::Seal => {
+            upgraded_cluster(&context, ClusterVersion::RECOVERY, "seals by a restore").await?;
+            for shard in (0..context.state.shards().count()).map(ShardId) {
+                peer::ask_leader::<()>(&context, shard, ExtendedRequest::Seal).await.map_err(unavailable)?;
+            }
+            "sealed a day of records".to_owned()
+        }
         RestoreStep::End { records } => {
             report.warnings = resume_size_limit(&context, records).await?;
             format!("stored all {records} records")

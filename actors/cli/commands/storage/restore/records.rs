@@ -21,6 +21,7 @@ use millpond_core::block::l0::BatchEncoder;
 use millpond_core::id::ShardId;
 use millpond_core::limits;
 use millpond_core::query::deletion::Deletion;
+use millpond_core::time::nanos;
 
 use super::{RestoreTarget, refusal};
 use crate::commands::storage::backup::ProgressReporter;
@@ -115,6 +116,7 @@ impl<'a> ShardCursor<'a> {
 impl RestoreJob<'_> {
     async fn restore_all_shards(&self, manifest: &BackupManifest) -> Result<()> {
         let mut cursors: Vec<ShardCursor<'_>> = manifest.shards.iter().map(ShardCursor::new).collect();
+        let (mut day, mut sealed) = (i64::MIN, 0);
         loop {
             for cursor in &mut cursors {
                 self.refill(cursor).await?;
@@ -125,6 +127,14 @@ impl RestoreJob<'_> {
             else {
                 break;
             };
+            // Retention drops whole segments, so one that mixed days would take newer records along with the oldest.
+            let next_day = until.div_euclid(nanos(limits::COMPACTION_WINDOW));
+            let (sent, can_seal) = self.change(|state| (state.records, state.progress.origin.is_some()));
+            if next_day > day && sent > sealed && can_seal {
+                self.target.step(RestoreStep::Seal).await?;
+                sealed = sent;
+            }
+            day = day.max(next_day);
             let overlapping = cursors.iter_mut().take_while(|cursor| cursor.segments[0].earliest <= until);
             try_join_all(overlapping.take(limits::RESTORE_SHARDS_AT_ONCE).map(|cursor| self.advance(cursor))).await?;
         }
