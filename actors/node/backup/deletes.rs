@@ -10,9 +10,10 @@ use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use millpond_core::backup::wire::ExtendedRequest;
 use millpond_core::backup::{
-    BackupHorizon, BackupManifest, SavedDelete, SavedDeleteChange, ancestors, inherited_delete_ids, reconcile,
+    BackupHorizon, BackupManifest, RestoreProgress, SavedDelete, SavedDeleteChange, ancestors, inherited_delete_ids,
+    reconcile,
 };
-use millpond_core::cluster::{ClusterState, Recovery, Versioned};
+use millpond_core::cluster::{Catalogue, ClusterState, Recovery, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::id::{ClusterId, ClusterVersion, RaftIndex};
@@ -24,12 +25,13 @@ use super::peer;
 use super::run::BackupRunError;
 use super::store::{BackupStore, BackupStoreError};
 use crate::context::NodeContext;
-use crate::stores::ownership::check_adopted;
+use crate::stores::ownership::{OwnershipError, check_adopted};
 
 /// Saves the requests whenever they change. It runs on the leader of the metadata group.
 #[derive(Debug, Default)]
 pub struct DeleteSaver {
     last: Option<Attempt>,
+    last_shared: Option<(Versions, Instant)>,
 }
 
 /// The catalogue's versions of the requests and of the stores, the cluster version, and the number of ancestors.
@@ -45,9 +47,17 @@ struct Attempt {
 impl DeleteSaver {
     /// Updates every store, unless that was done recently and nothing has changed since.
     pub async fn save_if_due(&mut self, context: &NodeContext) -> Result<(), String> {
-        let is_recent = |last: &Attempt| last.ended.elapsed() < limits::BACKUP_DELETES_INTERVAL;
+        let versions = versions(context);
+        let is_recent =
+            |at: Versions, ended: Instant| at == versions && ended.elapsed() < limits::BACKUP_DELETES_INTERVAL;
+        if !self.last_shared.is_some_and(|(at, ended)| is_recent(at, ended)) {
+            if let Err(error) = share_inherited(context).await {
+                tracing::warn!(%error, "cannot copy the restored cluster's delete requests between its backup stores; will retry");
+            }
+            self.last_shared = Some((versions, Instant::now()));
+        }
         match &self.last {
-            Some(last) if last.outcome.is_ok() && last.versions == versions(context) && is_recent(last) => Ok(()),
+            Some(last) if last.outcome.is_ok() && is_recent(last.versions, last.ended) => Ok(()),
             Some(_) | None => self.save(context).await,
         }
     }
@@ -175,23 +185,74 @@ async fn settle_inherited(
     Ok(())
 }
 
+/// Returns a store's copies of the ancestors' requests with these ids.
+async fn saved_inherited(
+    store: &BackupStore,
+    catalogue: &Catalogue,
+    ids: &BTreeSet<String>,
+) -> Result<Vec<SavedDelete>, BackupRunError> {
+    let mut found = Vec::new();
+    for ancestor in ancestors(catalogue)? {
+        found
+            .extend(store.saved_deletes(ancestor).await?.into_iter().flatten().filter(|saved| ids.contains(&saved.id)));
+    }
+    Ok(found)
+}
+
+/// Splits requests into those that a restore from the store needs, and the others.
+async fn partition_needed(
+    store: &BackupStore,
+    requests: Vec<SavedDelete>,
+) -> Result<(Vec<SavedDelete>, Vec<SavedDelete>), BackupStoreError> {
+    let mut backups = BTreeMap::new();
+    for cluster in requests.iter().map(|saved| saved.cluster).collect::<BTreeSet<_>>() {
+        backups.insert(cluster, horizons(store, ClusterId(cluster), BTreeSet::new()).await?);
+    }
+    Ok(requests.into_iter().partition(|SavedDelete { cluster, id, version, request, .. }| {
+        backups[cluster].values().any(|it| it.may_hold(id, *version, request.created) && !it.inherited.contains(id))
+    }))
+}
+
+/// Copies the ancestors' requests that a restore has applied to the stores that were down when their cluster was lost.
+async fn share_inherited(context: &NodeContext) -> Result<(), BackupRunError> {
+    let catalogue = &context.state.cluster().current().catalogue().clone();
+    let applied =
+        &catalogue.all::<RestoreProgress>()?.into_iter().flat_map(|it| it.value.deletes).collect::<BTreeSet<_>>();
+    let known = locations::all(context).map_err(OwnershipError::from)?;
+    if applied.is_empty() || known.len() < 2 {
+        return Ok(());
+    }
+    check_adopted(context)?;
+    let read = |location: BackupLocation| async move {
+        let store = locations::open_store(context, location.url.clone(), false).await?;
+        location.check(context, &store).await?;
+        Ok((saved_inherited(&store, catalogue, applied).await?, store))
+    };
+    let stores = join_all(known.into_iter().map(|location| in_time(read(location)))).await;
+    let all: &BTreeMap<_, _> =
+        &stores.iter().flatten().flat_map(|(saved, _)| saved).map(|saved| (saved.id.clone(), saved.clone())).collect();
+    let complete = |read: Result<(Vec<SavedDelete>, BackupStore), BackupRunError>| async move {
+        let (saved, store) = read?;
+        let lacking = all.values().filter(|other| saved.iter().all(|own| own.id != other.id)).cloned().collect();
+        for needed in partition_needed(&store, lacking).await?.0 {
+            store.save_delete(&needed).await?;
+        }
+        Ok(())
+    };
+    join_all(stores.into_iter().map(|read| in_time(complete(read)))).await.into_iter().collect()
+}
+
+async fn in_time<T>(work: impl Future<Output = Result<T, BackupRunError>>) -> Result<T, BackupRunError> {
+    let late = || BackupRunError::Deletes("a store did not respond".to_owned());
+    timeout(limits::BACKUP_DELETES_DEADLINE, work).await.unwrap_or_else(|_| Err(late()))
+}
+
 /// Removes the ancestors' requests that this cluster has applied, once no backup needs them. Their own clusters may be gone.
 pub(super) async fn forget_inherited(context: &NodeContext, store: &BackupStore) -> Result<(), BackupRunError> {
     let catalogue = context.state.cluster().current().catalogue().clone();
-    let applied = inherited_delete_ids(&catalogue)?;
-    for ancestor in ancestors(&catalogue)? {
-        let saved = store.saved_deletes(ancestor).await?.into_iter().flatten();
-        let saved: Vec<_> = saved.filter(|saved| applied.contains(&saved.id)).collect();
-        if saved.is_empty() {
-            continue;
-        }
-        let backups = horizons(store, ancestor, BTreeSet::new()).await?;
-        for SavedDelete { id, version, request, .. } in saved {
-            let needs = |it: &BackupHorizon| it.may_hold(&id, version, request.created) && !it.inherited.contains(&id);
-            if !backups.values().any(needs) {
-                store.remove_saved_delete(ancestor, &id).await?;
-            }
-        }
+    let saved = saved_inherited(store, &catalogue, &inherited_delete_ids(&catalogue)?).await?;
+    for unneeded in partition_needed(store, saved).await?.1 {
+        store.remove_saved_delete(ClusterId(unneeded.cluster), &unneeded.id).await?;
     }
     Ok(())
 }

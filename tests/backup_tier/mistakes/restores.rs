@@ -307,3 +307,31 @@ async fn a_loss_can_be_accepted_although_every_backup_has_failed() {
         run_ok(&["tier", "repair", &tier, "--from", &store, "--node", &node, "--accept-data-loss"], &[]).await;
     assert!(repaired.contains("gave up at most 40 records"), "{repaired}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_cluster_passes_a_delete_on_to_a_store_that_was_down_when_its_source_was_lost() {
+    let mut source = Source::start(1, "1h").await;
+    let (kept, (id, _)) = (unmarked(&records_of(&source.world, "api").await), source.back_up(1, "backups").await);
+    source.back_up(1, "other").await;
+    fs::rename(source.path("backups"), source.path("away")).unwrap();
+    source.delete_marked().await;
+    wait_until("the other store has the request", WAIT_TIMEOUT, async || {
+        containing(&source.path("other"), "is_final").pop().ok_or_else(String::new)
+    })
+    .await;
+    source.world = TestCluster::start(1, "").await;
+    fs::rename(source.path("away"), source.path("backups")).unwrap();
+    run_ok(&["restore", "--from", &url(&source.path("other")), "--to", &source.world.url(1)], &[]).await;
+    source.wait_for_saved_requests(1).await;
+    assert_eq!(source.restore(&id).await.0, kept);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_does_not_put_the_records_of_two_days_in_one_segment() {
+    let mut target = TestCluster::prepare_single(1);
+    let (source, ()) = tokio::join!(Source::start(1, "1h"), target.start_all());
+    source.back_up(1, "backups").await;
+    run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &target.url(1)], &[]).await;
+    let first_day = format!("{:020}-{:020}.blocks", 0, 2 * EACH - 1);
+    assert_eq!(files(&target.cluster.nodes[0].data.join("shards"), &first_day).len(), 1);
+}
