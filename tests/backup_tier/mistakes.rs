@@ -133,7 +133,7 @@ async fn stores_move_only_to_complete_copies_and_deletes_follow_them() {
     assert!(link.arg("-rs").args([source.path("old-backups"), source.path("links")]).status().unwrap().success());
     source.assert_refused(&["move", &old_backups, &url(&source.path("links"))], "the same store").await;
     source.assert_refused(&["move", &old_backups, &format!("{old_backups}/new")], "inside the original").await;
-    // What the copy has gained is no leftover.
+    // A backup that was made to the copy does not count as an object that the original has removed.
     source.back_up(1, "backups").await;
     source.change_store(&["move", &old_backups, &backups]).await.unwrap();
 

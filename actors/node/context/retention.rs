@@ -50,7 +50,7 @@ impl NodeContext {
         (!nodes.is_empty()).then(|| nodes.join(" and "))
     }
 
-    /// Whoever takes `M` for months in `age` does so in `free_after` too, and must not shorten the wait for that mistake.
+    /// Returns `free_after`, but at least the default if its unit is `M`, which means minutes and is easily mistaken for months.
     fn own_delay(&self) -> Duration {
         let settings = &self.config().cluster;
         let is_ambiguous = settings.ambiguous_durations.iter().any(|(key, _)| key == "retention.free_after");

@@ -232,7 +232,9 @@ impl StorageHandle {
         .await?;
         let copy = context.env.stores.open(to.to_string(), false).await?;
         let checked = Ownership::of_tier(context).check(&*copy).await;
-        let advice = if matches!(checked, Err(OwnershipError::NotOwned { why: NotOwned::UsedByCopy, .. })) {
+        // A cluster that has only attached the tier has written none of its markers.
+        let is_newer = matches!(checked, Err(OwnershipError::NotOwned { why: NotOwned::UsedByCopy, .. }));
+        let advice = if is_newer && !self.directory()?.is_read_only {
             "it is newer than these data directories, so do not overwrite it. Get the newer ones back, or make a new cluster with \
              `millpond store attach`"
         } else {
