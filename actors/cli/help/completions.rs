@@ -1,7 +1,6 @@
 //! `millpond completions`: prints a shell completion script.
 
 use std::io::{self, Write as _};
-use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Args as ClapArgs, Command};
@@ -14,10 +13,10 @@ pub(crate) struct Args {
     shell: Shell,
 }
 
-pub(crate) fn run(args: &Args, mut command: Command) -> Result<ExitCode> {
+pub(crate) fn run(args: &Args, mut command: Command) -> Result<()> {
     let name = command.get_name().to_owned();
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, name, &mut script);
     io::stdout().write_all(&script)?;
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }

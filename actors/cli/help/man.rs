@@ -3,7 +3,6 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use clap::{Arg, Args as ClapArgs, Command};
@@ -20,12 +19,11 @@ pub(crate) struct Args {
     dir: PathBuf,
 }
 
-pub(crate) fn run(args: &Args, command: Command) -> Result<ExitCode> {
+pub(crate) fn run(args: &Args, command: Command) -> Result<()> {
     fs::create_dir_all(&args.dir).with_context(|| format!("cannot create {}", args.dir.display()))?;
     let mut command = command.disable_help_subcommand(true);
     command.build();
-    write_pages(&args.dir, &command, None)?;
-    Ok(ExitCode::SUCCESS)
+    write_pages(&args.dir, &command, None)
 }
 
 fn write_pages(dir: &Path, command: &Command, parent: Option<&Command>) -> Result<()> {

@@ -1,7 +1,6 @@
 //! `millpond health`: a probe for containers, which have neither a shell nor an HTTP client.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +42,7 @@ pub(crate) struct Args {
     live: bool,
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+pub(crate) async fn run(args: Args) -> Result<()> {
     let config = settings::load(args.file.path().as_deref(), |node| {
         node.http = args.http.or(node.http);
         // The node may have been started with --insecure.
@@ -63,7 +62,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let response = response.map_err(|error| anyhow!(describe_no_response(&node, &error)))?;
     ensure!(response.status.is_success(), "the node is not ready: {}", response.text());
     say!("{}", if args.live { "alive" } else { "ready" })?;
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn unverified_tls() -> Result<ClientConfig> {

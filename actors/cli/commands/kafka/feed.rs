@@ -1,7 +1,5 @@
 //! `millpond feed`: creates, lists and deletes feeds, which are read-only Kafka topics of a log query.
 
-use std::process::ExitCode;
-
 use anyhow::Result;
 use clap::{Args as ClapArgs, Subcommand};
 use hyper::Method;
@@ -84,23 +82,22 @@ fn name_argument(text: &str) -> Result<String, String> {
     check_name(text).map(|()| text.to_owned()).map_err(|refusal| refusal.message)
 }
 
-pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+pub(crate) async fn run(command: Command) -> Result<()> {
     match command {
         Command::Create(CreateArgs { name, query, replace, common }) => {
             let body = serde_json::to_value(FeedRequest { query, replace })?;
             let change =
                 change(&common.nodes, &Request::json(Method::PUT, &format!("{FEEDS_PATH}/{name}"), &body)).await?;
             let outcome = if change.changed { "stored the" } else { "unchanged: the" };
-            change.report(common.json, &format!("{outcome} {}", change.object()))?;
+            change.report(common.json, &format!("{outcome} {}", change.object()))
         }
         Command::Delete(DeleteArgs { name, common }) => {
             let change = change(&common.nodes, &Request::delete(&format!("{FEEDS_PATH}/{name}"))).await?;
             let outcome = if change.changed { "deleted the" } else { "unchanged: there is no" };
-            change.report(common.json, &format!("{outcome} {}", change.object()))?;
+            change.report(common.json, &format!("{outcome} {}", change.object()))
         }
-        Command::List(args) => list(&args).await?,
+        Command::List(args) => list(&args).await,
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 async fn change(nodes: &TenantScopedNodesArgs, request: &Request<'_>) -> Result<FeedChange> {

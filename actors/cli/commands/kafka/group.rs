@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Args as ClapArgs, Subcommand};
@@ -76,16 +75,15 @@ pub(crate) struct DeleteArgs {
     common: catalogue::ObjectArgs,
 }
 
-pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+pub(crate) async fn run(command: Command) -> Result<()> {
     match command {
-        Command::List(common) => report(&common, GROUPS_PATH, print_list).await?,
+        Command::List(common) => report(&common, GROUPS_PATH, print_list).await,
         Command::Show(ShowArgs { name, common }) => {
             let path = format!("{GROUP_PATH}{}", url_query(&[("name", &name)]));
-            report(&common, &path, print_details).await?;
+            report(&common, &path, print_details).await
         }
-        Command::Delete(args) => delete(&args).await?,
+        Command::Delete(args) => delete(&args).await,
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 async fn delete(args: &DeleteArgs) -> Result<()> {

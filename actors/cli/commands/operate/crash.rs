@@ -1,7 +1,5 @@
 //! `millpond crash`: makes an actor panic, to demonstrate that its supervisor restarts it.
 
-use std::process::ExitCode;
-
 use anyhow::{Context as _, Result};
 use clap::Args as ClapArgs;
 use serde_json::json;
@@ -30,7 +28,7 @@ pub(crate) struct Args {
     json: bool,
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+pub(crate) async fn run(args: Args) -> Result<()> {
     // Do not fail over: an actor with the same name on another node is a different actor.
     let node = args.nodes.urls().into_iter().next().context("no node URL was given")?;
     let path = format!("/api/v1/tree/{}/crash", percent_encode(&args.actor));
@@ -41,5 +39,5 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     } else {
         say!("{}", answer.text())?;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }

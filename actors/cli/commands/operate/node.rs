@@ -1,6 +1,5 @@
 //! `millpond node`: lists, adds, replaces, drains and removes cluster members.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -124,18 +123,17 @@ pub(crate) struct NodeIdArgs {
     json: bool,
 }
 
-pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+pub(crate) async fn run(command: Command) -> Result<()> {
     match command {
-        Command::List(args) => list(&args).await?,
-        Command::Add(args) => add(&args).await?,
-        Command::Replace(args) => replace(&args).await?,
-        Command::Drain(args) => drain(&args).await?,
-        Command::Undrain(args) => undrain(&args).await?,
-        Command::Remove(args) => remove(&args).await?,
-        Command::Shrink(args) => shrink::run(&args).await?,
-        Command::Check(args) => probes::run(&args).await?,
+        Command::List(args) => list(&args).await,
+        Command::Add(args) => add(&args).await,
+        Command::Replace(args) => replace(&args).await,
+        Command::Drain(args) => drain(&args).await,
+        Command::Undrain(args) => undrain(&args).await,
+        Command::Remove(args) => remove(&args).await,
+        Command::Shrink(args) => shrink::run(&args).await,
+        Command::Check(args) => probes::run(&args).await,
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 async fn list(args: &ReportArgs) -> Result<()> {

@@ -1,7 +1,5 @@
 //! `millpond rebalance`: shows or starts the replica moves that balance the cluster.
 
-use std::process::ExitCode;
-
 use anyhow::Result;
 use clap::Args as ClapArgs;
 use millpond_api::moves::ProposedMoveReport;
@@ -33,7 +31,7 @@ pub(crate) struct Args {
     json: bool,
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+pub(crate) async fn run(args: Args) -> Result<()> {
     if args.dry_run {
         let proposed: Vec<ProposedMoveReport> = fetch_json(&args.nodes, "/api/v1/rebalance").await?;
         if args.json {
@@ -41,7 +39,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         } else {
             lines(&proposed).iter().try_for_each(|line| say!("{line}"))?;
         }
-        return Ok(ExitCode::SUCCESS);
+        return Ok(());
     }
     let mut idle_polls = 0;
     let message = wait(None, async || {
@@ -61,8 +59,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Ok(ClusterChangeProgress::Wait(format!("{under_way} moves in progress, {} planned", proposed.len())))
     })
     .await?;
-    print_result(args.json, &json!({ "done": true }), &message)?;
-    Ok(ExitCode::SUCCESS)
+    print_result(args.json, &json!({ "done": true }), &message)
 }
 
 /// Rebalancing counts as finished once more than this many consecutive polls, half a second apart, find no planned or running move.

@@ -1,7 +1,5 @@
 //! `millpond replication`: changes the replication factor.
 
-use std::process::ExitCode;
-
 use anyhow::Result;
 use clap::Args as ClapArgs;
 use clap::builder::PossibleValuesParser;
@@ -34,7 +32,7 @@ pub(crate) struct Args {
     json: bool,
 }
 
-pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+pub(crate) async fn run(args: Args) -> Result<()> {
     let replication_factor: u32 = args.replication_factor.parse()?;
     if replication_factor == 1 {
         confirm(args.yes, "With a replication factor of 1, losing a node loses its records.")?;
@@ -44,6 +42,5 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         args.json,
         &json!({ "copies": replication_factor }),
         &format!("replication factor set to {replication_factor}"),
-    )?;
-    Ok(ExitCode::SUCCESS)
+    )
 }

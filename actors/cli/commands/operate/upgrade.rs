@@ -1,7 +1,5 @@
 //! `millpond upgrade`: finalizes a rolling upgrade.
 
-use std::process::ExitCode;
-
 use anyhow::Result;
 use clap::{Args as ClapArgs, Subcommand};
 use serde_json::json;
@@ -39,7 +37,7 @@ pub(crate) struct FinishUpgradeArgs {
     json: bool,
 }
 
-pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+pub(crate) async fn run(command: Command) -> Result<()> {
     let Command::Finish(args) = command;
     post(&args.nodes, "/api/v1/upgrade/finish", &json!({})).await?;
     let cluster_version = cluster(&args.nodes).await?.upgrade.newest;
@@ -47,6 +45,5 @@ pub(crate) async fn run(command: Command) -> Result<ExitCode> {
         args.json,
         &json!({ "level": cluster_version }),
         &format!("the upgrade is finished: the cluster version is {cluster_version}"),
-    )?;
-    Ok(ExitCode::SUCCESS)
+    )
 }

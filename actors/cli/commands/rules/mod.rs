@@ -8,8 +8,6 @@ mod files;
 mod list;
 mod text;
 
-use std::process::ExitCode;
-
 use anyhow::Result;
 use clap::Subcommand;
 
@@ -47,17 +45,16 @@ pub(crate) enum Command {
     Delete(apply::DeleteArgs),
 }
 
-pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+pub(crate) async fn run(command: Command) -> Result<()> {
     match command {
-        Command::Check(args) => files::check(&args)?,
-        Command::Test(args) => backtest::run(&args).await?,
-        Command::Apply(args) => apply::apply(&args).await?,
-        Command::List(args) => list::run(&args).await?,
-        Command::Alerts(args) => alerts::active(&args).await?,
-        Command::History(args) => alerts::history(&args).await?,
-        Command::Delete(args) => apply::delete(&args).await?,
+        Command::Check(args) => files::check(&args),
+        Command::Test(args) => backtest::run(&args).await,
+        Command::Apply(args) => apply::apply(&args).await,
+        Command::List(args) => list::run(&args).await,
+        Command::Alerts(args) => alerts::active(&args).await,
+        Command::History(args) => alerts::history(&args).await,
+        Command::Delete(args) => apply::delete(&args).await,
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Parses the name of a namespace, a group or a rule.

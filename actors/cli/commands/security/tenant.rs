@@ -1,7 +1,6 @@
 //! `millpond tenant`: manages per-tenant limits.
 
 use std::collections::BTreeMap;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -95,13 +94,12 @@ fn retention_argument(text: &str) -> Result<Duration, String> {
     Ok(retention)
 }
 
-pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+pub(crate) async fn run(command: Command) -> Result<()> {
     match command {
-        Command::Set(args) => set(args).await?,
-        Command::Clear(ClearLimitsArgs { tenant, nodes, json }) => change(&nodes, tenant, None, json).await?,
-        Command::List(args) => list(&args).await?,
+        Command::Set(args) => set(args).await,
+        Command::Clear(ClearLimitsArgs { tenant, nodes, json }) => change(&nodes, tenant, None, json).await,
+        Command::List(args) => list(&args).await,
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 async fn set(args: SetLimitsArgs) -> Result<()> {

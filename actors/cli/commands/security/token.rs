@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -97,13 +96,12 @@ pub(crate) struct RevokeTokenArgs {
     json: bool,
 }
 
-pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+pub(crate) async fn run(command: Command) -> Result<()> {
     match command {
-        Command::Create(args) => create(args).await?,
-        Command::List(args) => list(&args).await?,
-        Command::Revoke(args) => revoke(&args).await?,
+        Command::Create(args) => create(args).await,
+        Command::List(args) => list(&args).await,
+        Command::Revoke(args) => revoke(&args).await,
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 async fn create(args: CreateTokenArgs) -> Result<()> {

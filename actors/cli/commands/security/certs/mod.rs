@@ -9,7 +9,6 @@ mod kubernetes;
 mod list;
 
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use anyhow::{Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
@@ -171,18 +170,17 @@ impl ClusterFileArgs {
     }
 }
 
-pub(crate) async fn run(command: Command) -> Result<ExitCode> {
+pub(crate) async fn run(command: Command) -> Result<()> {
     match command {
-        Command::Create(args) => create(&args)?,
-        Command::Client(args) => client(&args)?,
-        Command::Renew(args) => renew(&args)?,
-        Command::Revoke(args) => print_written(&[args.cluster_file.open_cert_dir()?.revoke(&args.files)?])?,
-        Command::Rotate(args) => rotate(&args)?,
-        Command::Retire(args) => retire(&args)?,
-        Command::Bootstrap(args) => bootstrap::run(&args).await?,
-        Command::List(args) => list::table(&args.open_cert_dir()?)?.print()?,
+        Command::Create(args) => create(&args),
+        Command::Client(args) => client(&args),
+        Command::Renew(args) => renew(&args),
+        Command::Revoke(args) => print_written(&[args.cluster_file.open_cert_dir()?.revoke(&args.files)?]),
+        Command::Rotate(args) => rotate(&args),
+        Command::Retire(args) => retire(&args),
+        Command::Bootstrap(args) => bootstrap::run(&args).await,
+        Command::List(args) => Ok(list::table(&args.open_cert_dir()?)?.print()?),
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 fn print_written(written: &[WrittenFile]) -> Result<()> {
