@@ -61,6 +61,16 @@ pub(crate) struct ReportArgs {
     json: bool,
 }
 
+/// The options of a command that prints its own result.
+#[derive(Args, Debug)]
+pub(crate) struct ResultArgs {
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
 /// The node file of a node on this host.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NodeFileArgs {

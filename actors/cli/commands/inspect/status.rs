@@ -16,7 +16,7 @@ use millpond_api::status::{
 use millpond_api::tree::{ActorReport, ActorTreeReport, STALLED};
 
 use crate::cluster::admin::describe_move;
-use crate::commands::{NodesArgs, TextStyle, fetch_json, human_bytes, pluralize};
+use crate::commands::{ReportArgs, TextStyle, fetch_json, human_bytes, pluralize};
 
 /// Show a node's readiness, storage, replicas, moves in progress, and the problems of all nodes
 #[derive(ClapArgs, Debug)]
@@ -28,19 +28,16 @@ use crate::commands::{NodesArgs, TextStyle, fetch_json, human_bytes, pluralize};
 Exit codes: 0 the node is ready, 1 it is not ready or did not respond."#)]
 pub(crate) struct Args {
     #[command(flatten)]
-    nodes: NodesArgs,
-    /// Print the node's JSON response
-    #[arg(long)]
-    json: bool,
+    common: ReportArgs,
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    let status: StatusReport = fetch_json(&args.nodes, "/api/v1/status").await?;
-    if args.json {
+    let status: StatusReport = fetch_json(&args.common.nodes, "/api/v1/status").await?;
+    if args.common.json {
         say!("{}", serde_json::to_string_pretty(&status)?)?;
     } else {
-        let cluster = fetch_json(&args.nodes, "/api/v1/nodes").await?;
-        let tree: ActorTreeReport = fetch_json(&args.nodes, "/api/v1/tree").await?;
+        let cluster = fetch_json(&args.common.nodes, "/api/v1/nodes").await?;
+        let tree: ActorTreeReport = fetch_json(&args.common.nodes, "/api/v1/tree").await?;
         say!("{}", lines(&status, &cluster, &tree.actors, TextStyle::stdout()).trim_end())?;
     }
     Ok(if status.ready { ExitCode::SUCCESS } else { ExitCode::FAILURE })

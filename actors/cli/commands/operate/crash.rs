@@ -4,8 +4,9 @@ use anyhow::{Context as _, Result};
 use clap::Args as ClapArgs;
 use serde_json::json;
 
+use crate::cluster::admin::print_result;
 use crate::cluster::{Policy, Request};
-use crate::commands::{NodesArgs, REQUEST_TIMEOUT, percent_encode};
+use crate::commands::{REQUEST_TIMEOUT, ResultArgs, percent_encode};
 
 /// Make an actor panic, to test its supervision
 #[derive(ClapArgs, Debug)]
@@ -22,22 +23,14 @@ pub(crate) struct Args {
     #[arg(value_name = "ACTOR")]
     actor: String,
     #[command(flatten)]
-    nodes: NodesArgs,
-    /// Print the result as JSON
-    #[arg(long)]
-    json: bool,
+    common: ResultArgs,
 }
 
 pub(crate) async fn run(args: Args) -> Result<()> {
     // Do not fail over: an actor with the same name on another node is a different actor.
-    let node = args.nodes.urls().into_iter().next().context("no node URL was given")?;
+    let node = args.common.nodes.urls().into_iter().next().context("no node URL was given")?;
     let path = format!("/api/v1/tree/{}/crash", percent_encode(&args.actor));
-    let client = args.nodes.with_nodes(vec![node.clone()]).connect(REQUEST_TIMEOUT)?;
+    let client = args.common.nodes.with_nodes(vec![node.clone()]).connect(REQUEST_TIMEOUT)?;
     let answer = client.send(&Request::command(Policy::Unrepeatable, &path, &json!({}))).await?;
-    if args.json {
-        say!("{}", json!({ "actor": args.actor, "node": node, "crashed": true }))?;
-    } else {
-        say!("{}", answer.text())?;
-    }
-    Ok(())
+    print_result(args.common.json, &json!({ "actor": args.actor, "node": node, "crashed": true }), &answer.text())
 }

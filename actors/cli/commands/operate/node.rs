@@ -11,7 +11,8 @@ use super::{probes, shrink};
 use crate::cluster::Request;
 use crate::cluster::admin::{ClusterChangeProgress, cluster, describe_move, member, post, print_result, wait};
 use crate::commands::{
-    CredentialsArgs, NodesArgs, REQUEST_TIMEOUT, ReportArgs, default_nodes, fetch_json, node_argument, pluralize,
+    CredentialsArgs, NodesArgs, REQUEST_TIMEOUT, ReportArgs, ResultArgs, default_nodes, fetch_json, node_argument,
+    pluralize,
 };
 use crate::output::screen::OutputTerminal;
 use crate::output::table::Table;
@@ -117,10 +118,7 @@ pub(crate) struct NodeIdArgs {
     #[arg(value_name = "ID")]
     id: u64,
     #[command(flatten)]
-    nodes: NodesArgs,
-    /// Print the result as JSON
-    #[arg(long)]
-    json: bool,
+    common: ResultArgs,
 }
 
 pub(crate) async fn run(command: Command) -> Result<()> {
@@ -339,19 +337,19 @@ fn join_status(node: &JoinCandidate, membership: &MembershipStatus, cluster: &Cl
 
 async fn drain(DrainArgs { one, no_wait }: &DrainArgs) -> Result<()> {
     let id = one.id;
-    post(&one.nodes, &format!("/api/v1/nodes/{id}/drain"), &json!({})).await?;
+    post(&one.common.nodes, &format!("/api/v1/nodes/{id}/drain"), &json!({})).await?;
     if *no_wait {
         // The drain is committed, so failing to fetch the cluster state is not an error.
-        let seen = cluster(&one.nodes).await.ok();
+        let seen = cluster(&one.common.nodes).await.ok();
         let why = seen.and_then(|seen| drain_blocker(&seen, member(&seen, id).ok()?));
         let more = why.as_ref().map(|why| format!("; {why}")).unwrap_or_default();
         let words = format!("node {id} is draining{more}");
-        return print_result(one.json, &json!({ "node": id, "draining": true, "waits": why }), &words);
+        return print_result(one.common.json, &json!({ "node": id, "draining": true, "waits": why }), &words);
     }
     let mut most = None;
-    let look = async || Ok(drain_status(&cluster(&one.nodes).await?, id, &mut most));
+    let look = async || Ok(drain_status(&cluster(&one.common.nodes).await?, id, &mut most));
     let message = wait(None, look).await?;
-    print_result(one.json, &json!({ "node": id, "empty": true }), &message)
+    print_result(one.common.json, &json!({ "node": id, "empty": true }), &message)
 }
 
 /// Checks whether a node is empty. `most` tracks the highest replica count seen since the drain began.
@@ -397,9 +395,9 @@ fn drain_blocker(cluster: &ClusterReport, member: &MemberReport) -> Option<Strin
 }
 
 async fn undrain(args: &NodeIdArgs) -> Result<()> {
-    post(&args.nodes, &format!("/api/v1/nodes/{}/undrain", args.id), &json!({})).await?;
+    post(&args.common.nodes, &format!("/api/v1/nodes/{}/undrain", args.id), &json!({})).await?;
     print_result(
-        args.json,
+        args.common.json,
         &json!({ "node": args.id, "draining": false }),
         &format!("node {} can hold replicas again", args.id),
     )
@@ -407,15 +405,15 @@ async fn undrain(args: &NodeIdArgs) -> Result<()> {
 
 async fn remove(args: &NodeIdArgs) -> Result<()> {
     let id = args.id;
-    if let Err(error) = post(&args.nodes, &format!("/api/v1/nodes/{id}/remove"), &json!({})).await {
-        let hint = cluster(&args.nodes).await.ok().and_then(|cluster| removal_blocker(&cluster, id));
+    if let Err(error) = post(&args.common.nodes, &format!("/api/v1/nodes/{id}/remove"), &json!({})).await {
+        let hint = cluster(&args.common.nodes).await.ok().and_then(|cluster| removal_blocker(&cluster, id));
         return Err(match hint {
             Some(hint) => anyhow::anyhow!("{error}; {hint}"),
             None => error,
         });
     }
     print_result(
-        args.json,
+        args.common.json,
         &json!({ "node": id, "removed": true }),
         &format!("node {id} was removed from the cluster; stop its process"),
     )

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::cluster::Refusal;
 use crate::cluster::admin::{ClusterChangeProgress, cluster, post, print_result, wait};
-use crate::commands::{NodesArgs, fetch_json};
+use crate::commands::{ResultArgs, fetch_json};
 use crate::output::table::{Table, or_dash};
 
 /// Balance replicas and bytes across nodes and zones, and replace lost replicas
@@ -25,16 +25,13 @@ pub(crate) struct Args {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    nodes: NodesArgs,
-    /// Print the result as JSON
-    #[arg(long)]
-    json: bool,
+    common: ResultArgs,
 }
 
 pub(crate) async fn run(args: Args) -> Result<()> {
     if args.dry_run {
-        let proposed: Vec<ProposedMoveReport> = fetch_json(&args.nodes, "/api/v1/rebalance").await?;
-        if args.json {
+        let proposed: Vec<ProposedMoveReport> = fetch_json(&args.common.nodes, "/api/v1/rebalance").await?;
+        if args.common.json {
             say!("{}", serde_json::to_string(&proposed)?)?;
         } else {
             lines(&proposed).iter().try_for_each(|line| say!("{line}"))?;
@@ -43,23 +40,23 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     }
     let mut idle_polls = 0;
     let message = wait(None, async || {
-        let proposed: Vec<ProposedMoveReport> = match fetch_json(&args.nodes, "/api/v1/rebalance").await {
+        let proposed: Vec<ProposedMoveReport> = match fetch_json(&args.common.nodes, "/api/v1/rebalance").await {
             Err(error) if Refusal::of(&error).is_some() => return Ok(ClusterChangeProgress::Failed(error.to_string())),
             outcome => outcome?,
         };
-        let under_way = cluster(&args.nodes).await?.moves.len();
+        let under_way = cluster(&args.common.nodes).await?.moves.len();
         // The list of planned moves can be briefly empty between two moves, because it is based on slightly stale node reports.
         idle_polls = if proposed.is_empty() && under_way == 0 { idle_polls + 1 } else { 0 };
         if idle_polls > IDLE_POLLS {
             return Ok(ClusterChangeProgress::Done("no moves remaining".to_owned()));
         }
         if !proposed.is_empty() {
-            post(&args.nodes, "/api/v1/rebalance", &json!({})).await?;
+            post(&args.common.nodes, "/api/v1/rebalance", &json!({})).await?;
         }
         Ok(ClusterChangeProgress::Wait(format!("{under_way} moves in progress, {} planned", proposed.len())))
     })
     .await?;
-    print_result(args.json, &json!({ "done": true }), &message)
+    print_result(args.common.json, &json!({ "done": true }), &message)
 }
 
 /// Rebalancing counts as finished once more than this many consecutive polls, half a second apart, find no planned or running move.

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::split_brain;
 use crate::cluster::admin::{ClusterChangeProgress, cluster, confirm, post, print_result, wait};
-use crate::commands::{NodesArgs, fetch_json};
+use crate::commands::{NodesArgs, ResultArgs, fetch_json};
 use crate::output::screen::OutputTerminal;
 use crate::output::table::{Table, or_dash};
 
@@ -45,7 +45,7 @@ pub(crate) enum Command {
         visible_alias = "ls",
         after_help = "Example:\n  millpond shard list --json | jq '.[] | select(.leader == null)'"
     )]
-    List(ShardListArgs),
+    List(ResultArgs),
     Add(AddArgs),
     Move(MoveArgs),
     TransferLeader(TransferLeaderArgs),
@@ -55,16 +55,7 @@ pub(crate) enum Command {
 
 Fails if two nodes lead a shard in the same term, if nodes disagree for longer than an election takes, or if a node does not
 respond."#)]
-    SplitBrainCheck(ShardListArgs),
-}
-
-#[derive(ClapArgs, Debug)]
-pub(crate) struct ShardListArgs {
-    #[command(flatten)]
-    nodes: NodesArgs,
-    /// Print the result as JSON
-    #[arg(long)]
-    json: bool,
+    SplitBrainCheck(ResultArgs),
 }
 
 /// Add shards to the running cluster, without moving records
@@ -134,10 +125,7 @@ pub(crate) struct TransferLeaderArgs {
     #[arg(long, value_name = "ID")]
     to: u64,
     #[command(flatten)]
-    nodes: NodesArgs,
-    /// Print the result as JSON
-    #[arg(long)]
-    json: bool,
+    common: ResultArgs,
 }
 
 /// Parses `3`, `shard-3` or `metadata`.
@@ -160,12 +148,12 @@ pub(crate) async fn run(command: Command) -> Result<ExitCode> {
         Command::Add(args) => add(&args).await?,
         Command::Move(args) => begin_move(&args).await?,
         Command::TransferLeader(args) => transfer_leader(&args).await?,
-        Command::SplitBrainCheck(ShardListArgs { nodes, json }) => return split_brain::run(&nodes, json).await,
+        Command::SplitBrainCheck(ResultArgs { nodes, json }) => return split_brain::run(&nodes, json).await,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn list(args: &ShardListArgs) -> Result<()> {
+async fn list(args: &ResultArgs) -> Result<()> {
     if args.json {
         let shards: serde_json::Value = fetch_json(&args.nodes, "/api/v1/shards").await?;
         say!("{}", serde_json::to_string_pretty(&shards)?)?;
@@ -266,9 +254,9 @@ async fn holds(nodes: &NodesArgs, cluster: &ClusterReport, shard: ShardId, node:
 
 async fn transfer_leader(args: &TransferLeaderArgs) -> Result<()> {
     let &TransferLeaderArgs { shard, to, .. } = args;
-    post(&args.nodes, &format!("/api/v1/shards/{}/transfer-leader", path(shard)), &json!({ "to": to })).await?;
+    post(&args.common.nodes, &format!("/api/v1/shards/{}/transfer-leader", path(shard)), &json!({ "to": to })).await?;
     let look = async || {
-        let reports: Vec<ReplicaStatus> = fetch_json(&args.nodes, "/api/v1/replicas").await?;
+        let reports: Vec<ReplicaStatus> = fetch_json(&args.common.nodes, "/api/v1/replicas").await?;
         let leader = reports.iter().find(|report| report.shard == shard).and_then(|report| report.leader);
         Ok(match leader {
             Some(leader) if leader.0 == to => ClusterChangeProgress::Done(format!("node {to} leads {shard}")),
@@ -277,7 +265,7 @@ async fn transfer_leader(args: &TransferLeaderArgs) -> Result<()> {
         })
     };
     let message = wait(Some(TRANSFER_TIMEOUT), look).await?;
-    print_result(args.json, &json!({ "shard": shard.to_string(), "leader": to }), &message)
+    print_result(args.common.json, &json!({ "shard": shard.to_string(), "leader": to }), &message)
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! `millpond upgrade`: finalizes a rolling upgrade.
 
 use anyhow::Result;
-use clap::{Args as ClapArgs, Subcommand};
+use clap::Subcommand;
 use serde_json::json;
 
 use crate::cluster::admin::{cluster, post, print_result};
-use crate::commands::NodesArgs;
+use crate::commands::ResultArgs;
 
 /// Finish a rolling upgrade once every node runs the new version
 #[derive(Subcommand, Debug)]
@@ -20,21 +20,12 @@ Examples:
 Exit codes: 0 the upgrade is finished, 1 it is not."#
 )]
 pub(crate) enum Command {
-    Finish(FinishUpgradeArgs),
-}
-
-/// Enable the features of the new version. After this, nodes cannot be downgraded
-#[derive(ClapArgs, Debug)]
-#[command(after_help = r#"Example:
+    /// Enable the features of the new version. After this, nodes cannot be downgraded
+    #[command(after_help = r#"Example:
   millpond upgrade finish
 
 Every node must be connected and run the new version."#)]
-pub(crate) struct FinishUpgradeArgs {
-    #[command(flatten)]
-    nodes: NodesArgs,
-    /// Print the result as JSON
-    #[arg(long)]
-    json: bool,
+    Finish(ResultArgs),
 }
 
 pub(crate) async fn run(command: Command) -> Result<()> {

@@ -12,7 +12,7 @@ use millpond_core::config::ConfigDuration;
 use serde_json::json;
 
 use crate::cluster::admin::{post, print_result};
-use crate::commands::{NodesArgs, ReportArgs, bytes_argument, fetch_json, human_bytes};
+use crate::commands::{ReportArgs, ResultArgs, bytes_argument, fetch_json, human_bytes};
 use crate::output::table::{Table, or_dash};
 
 const PATH: &str = "/api/v1/tenants";
@@ -62,10 +62,7 @@ pub(crate) struct SetLimitsArgs {
     #[arg(long, value_name = "DURATION", value_parser = retention_argument)]
     retention: Option<Duration>,
     #[command(flatten)]
-    nodes: NodesArgs,
-    /// Print the result as JSON
-    #[arg(long)]
-    json: bool,
+    common: ResultArgs,
 }
 
 /// Remove all of a tenant's limits
@@ -75,10 +72,7 @@ pub(crate) struct ClearLimitsArgs {
     /// Tenant name
     tenant: String,
     #[command(flatten)]
-    nodes: NodesArgs,
-    /// Print the result as JSON
-    #[arg(long)]
-    json: bool,
+    common: ResultArgs,
 }
 
 /// Parses `--retention`. Rejects `M` (minutes, easily mistaken for months) and periods under a second, because too short a period hides
@@ -97,30 +91,30 @@ fn retention_argument(text: &str) -> Result<Duration, String> {
 pub(crate) async fn run(command: Command) -> Result<()> {
     match command {
         Command::Set(args) => set(args).await,
-        Command::Clear(ClearLimitsArgs { tenant, nodes, json }) => change(&nodes, tenant, None, json).await,
+        Command::Clear(ClearLimitsArgs { tenant, common }) => change(&common, tenant, None).await,
         Command::List(args) => list(&args).await,
     }
 }
 
 async fn set(args: SetLimitsArgs) -> Result<()> {
-    let SetLimitsArgs { tenant, rate, burst, streams, queries, tails, retention, nodes, json } = args;
+    let SetLimitsArgs { tenant, rate, burst, streams, queries, tails, retention, common } = args;
     let retention_seconds = retention.map(|kept| kept.as_secs());
     let limits = TenantLimits { rate_bytes: rate, burst_bytes: burst, streams, queries, tails, retention_seconds };
     ensure!(
         limits != TenantLimits::default(),
         "no limit was given; to remove all limits, run `millpond tenant clear {tenant}`"
     );
-    change(&nodes, tenant, Some(limits), json).await
+    change(&common, tenant, Some(limits)).await
 }
 
-async fn change(nodes: &NodesArgs, tenant: String, limits: Option<TenantLimits>, as_json: bool) -> Result<()> {
+async fn change(common: &ResultArgs, tenant: String, limits: Option<TenantLimits>) -> Result<()> {
     let request = SetTenantLimitsRequest { tenant, limits };
-    post(nodes, PATH, &serde_json::to_value(&request)?).await?;
+    post(&common.nodes, PATH, &serde_json::to_value(&request)?).await?;
     let message = match limits {
         Some(_) => format!("set the limits of tenant {}", request.tenant),
         None => format!("removed the limits of tenant {}", request.tenant),
     };
-    print_result(as_json, &json!({ "tenant": request.tenant, "limits": limits }), &message)
+    print_result(common.json, &json!({ "tenant": request.tenant, "limits": limits }), &message)
 }
 
 async fn list(args: &ReportArgs) -> Result<()> {

@@ -16,7 +16,7 @@ use serde_json::json;
 use super::token_file;
 use crate::cluster::admin::{CHANGE_TIMEOUT, post, print_result};
 use crate::cluster::{Policy, Request};
-use crate::commands::{NodesArgs, ReportArgs, fetch_json, now, percent_encode};
+use crate::commands::{NodesArgs, ReportArgs, ResultArgs, fetch_json, now, percent_encode};
 use crate::files::{OWNER_ONLY, PendingFile};
 use crate::output::table::Table;
 
@@ -77,10 +77,7 @@ pub(crate) struct CreateTokenArgs {
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     #[command(flatten)]
-    nodes: NodesArgs,
-    /// Print the result as JSON
-    #[arg(long)]
-    json: bool,
+    common: ResultArgs,
 }
 
 /// Revoke a token and close its open requests within a second. A partitioned node stops accepting it within ten seconds
@@ -90,10 +87,7 @@ pub(crate) struct RevokeTokenArgs {
     /// Token name
     name: String,
     #[command(flatten)]
-    nodes: NodesArgs,
-    /// Print the result as JSON
-    #[arg(long)]
-    json: bool,
+    common: ResultArgs,
 }
 
 pub(crate) async fn run(command: Command) -> Result<()> {
@@ -105,15 +99,15 @@ pub(crate) async fn run(command: Command) -> Result<()> {
 }
 
 async fn create(args: CreateTokenArgs) -> Result<()> {
-    let CreateTokenArgs { name, roles, tenants, select, expires, out, nodes, json } = args;
+    let CreateTokenArgs { name, roles, tenants, select, expires, out, common } = args;
     let (roles, tenants) = (BTreeSet::from_iter(roles), BTreeSet::from_iter(tenants));
     let request =
         CreateTokenRequest { name, roles, tenants, select, expires_in: expires.map(|lifetime| lifetime.as_secs()) };
     let (report, message) = match out {
-        Some(path) => create_in_file(&nodes, &request, &path).await?,
-        None => issue(&nodes, &request).await?,
+        Some(path) => create_in_file(&common.nodes, &request, &path).await?,
+        None => issue(&common.nodes, &request).await?,
     };
-    print_result(json, &serde_json::to_value(report)?, &message)
+    print_result(common.json, &serde_json::to_value(report)?, &message)
 }
 
 /// Creates a token, and returns it with its secret.
@@ -177,6 +171,10 @@ async fn list(args: &ReportArgs) -> Result<()> {
 }
 
 async fn revoke(args: &RevokeTokenArgs) -> Result<()> {
-    post(&args.nodes, &format!("/api/v1/tokens/{}/revoke", percent_encode(&args.name)), &json!({})).await?;
-    print_result(args.json, &json!({ "name": args.name, "revoked": true }), &format!("revoked token {}", args.name))
+    post(&args.common.nodes, &format!("/api/v1/tokens/{}/revoke", percent_encode(&args.name)), &json!({})).await?;
+    print_result(
+        args.common.json,
+        &json!({ "name": args.name, "revoked": true }),
+        &format!("revoked token {}", args.name),
+    )
 }
