@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
-use clap::{Args as ClapArgs, ValueEnum};
+use clap::Args as ClapArgs;
 use serde::Deserialize;
 
 use super::explain::QueryExplanation;
 use super::range::RangeArgs;
-use super::records::{self, ExportFormat, PageRequest, Pages, RecordArgs, RecordFilter, RecordOutput};
+use super::records::{self, PageRequest, Pages, RecordArgs, RecordFilter, RecordOutput};
 use super::tail::{self, TailOutput};
 use super::words;
 use crate::cluster::query::{QueryClient, exit_code};
@@ -45,7 +45,7 @@ pub(crate) struct Args {
     range: RangeArgs,
     /// Output format
     #[arg(long, short, value_enum, conflicts_with_all = ["json", "raw"])]
-    output: Option<OutputFormat>,
+    output: Option<RecordOutput>,
     /// Shorthand for --output ndjson
     #[arg(long, conflicts_with = "raw")]
     json: bool,
@@ -64,20 +64,6 @@ pub(crate) struct Args {
     nodes: TenantScopedNodesArgs,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum OutputFormat {
-    /// One line per record, with its time and labels
-    Lines,
-    /// Aligned columns
-    Table,
-    /// Export one JSON object per record
-    Ndjson,
-    /// Export one row per record
-    Csv,
-    /// Export the text of each line
-    Text,
-}
-
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let filter = RecordFilter::detect(words::join(&args.words).unwrap_or_else(|error| error.exit()));
     if args.follow {
@@ -91,13 +77,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 /// Runs the search and prints the result. Returns true if anything was found.
 async fn search_and_print(args: &Args, filter: RecordFilter) -> Result<bool> {
     let range = args.range.bounds().unwrap_or_else(|error| error.exit());
-    let output = match args.output.unwrap_or(if args.json { OutputFormat::Ndjson } else { OutputFormat::Lines }) {
-        OutputFormat::Lines => RecordOutput::Lines,
-        OutputFormat::Table => RecordOutput::Table,
-        OutputFormat::Ndjson => RecordOutput::Export(ExportFormat::Ndjson),
-        OutputFormat::Csv => RecordOutput::Export(ExportFormat::Csv),
-        OutputFormat::Text => RecordOutput::Export(ExportFormat::Text),
-    };
+    let output = args.output.unwrap_or(if args.json { RecordOutput::Ndjson } else { RecordOutput::Lines });
     args.records.check(output, &filter).unwrap_or_else(|error| error.exit());
     let mut client = QueryClient::new(&args.nodes)?.with_stale(args.records.stale);
     let request = args.records.request(filter, range, output);

@@ -22,9 +22,7 @@ use millpond_core::query::parser;
 use millpond_core::time::to_rfc3339;
 
 use super::range::RangeArgs;
-use super::records::{
-    self, ExportFormat, PAGE_RECORDS_MAX, Pages, RecordArgs, RecordFilter, RecordOutput, SearchUnsupported,
-};
+use super::records::{self, PAGE_RECORDS_MAX, Pages, RecordArgs, RecordFilter, RecordOutput, SearchUnsupported};
 use super::words;
 use crate::cluster::Refusal;
 use crate::cluster::query::{QueryClient, exit_code};
@@ -112,9 +110,9 @@ impl Args {
             OutputFormat::Lines | OutputFormat::Chart => RecordOutput::Lines,
             OutputFormat::Table => RecordOutput::Table,
             OutputFormat::Json => RecordOutput::LokiJson,
-            OutputFormat::Ndjson => RecordOutput::Export(ExportFormat::Ndjson),
-            OutputFormat::Csv => RecordOutput::Export(ExportFormat::Csv),
-            OutputFormat::Text => RecordOutput::Export(ExportFormat::Text),
+            OutputFormat::Ndjson => RecordOutput::Ndjson,
+            OutputFormat::Csv => RecordOutput::Csv,
+            OutputFormat::Text => RecordOutput::Text,
         }
     }
 
@@ -124,7 +122,7 @@ impl Args {
 
     /// Returns true if only `/api/v1/search` can provide the output.
     fn needs_pages(&self) -> bool {
-        self.records.has_context() || matches!(self.record_output(), RecordOutput::Export(_))
+        self.records.has_context() || self.record_output().export_format().is_some()
     }
 
     /// Returns the time range, or a usage error if the arguments do not fit together.

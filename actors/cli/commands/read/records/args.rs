@@ -8,7 +8,6 @@ use millpond_core::query::parser;
 
 use super::RecordOutput;
 use super::context::{ContextOptions, ContextScope};
-use super::export::ExportFormat;
 use super::pages::{Direction, PageRequest, RecordFilter};
 
 /// The most records of context on each side of a match. They are held in memory.
@@ -67,7 +66,7 @@ fn limit_argument(text: &str) -> Result<u64, String> {
 impl RecordArgs {
     pub(crate) fn limit(&self, output: RecordOutput) -> u64 {
         self.limit.unwrap_or(match output {
-            RecordOutput::Export(_) => NO_LIMIT,
+            RecordOutput::Ndjson | RecordOutput::Csv | RecordOutput::Text => NO_LIMIT,
             RecordOutput::Lines | RecordOutput::Table | RecordOutput::LokiJson => RECORDS_PER_RESULT.0 as u64,
         })
     }
@@ -101,9 +100,9 @@ impl RecordArgs {
             "--context-scope needs a number of records; add for example -C 5"
         } else if self.has_fields() && !is_text {
             "--fields needs lines or a table; JSON has all fields, and CSV takes --columns"
-        } else if !self.columns.is_empty() && output != RecordOutput::Export(ExportFormat::Csv) {
+        } else if !self.columns.is_empty() && output != RecordOutput::Csv {
             "--columns needs --output csv; to show fields after each line, use --fields"
-        } else if self.partial && matches!(output, RecordOutput::Export(_)) {
+        } else if self.partial && output.export_format().is_some() {
             "an export cannot be partial; remove --partial, or use --raw with --limit all"
         } else {
             return Ok(());

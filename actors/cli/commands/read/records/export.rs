@@ -15,34 +15,17 @@ use crate::commands::TextStyle;
 /// How often the progress line is redrawn, which shows that a slow page is still awaited.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ExportFormat {
-    Ndjson,
-    Csv,
-    Text,
-}
-
-impl ExportFormat {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Ndjson => "ndjson",
-            Self::Csv => "csv",
-            Self::Text => "text",
-        }
-    }
-}
-
 /// Copies all of `pages` to `out`, and adds the number of records to `written`. Only complete pages are written.
 pub(super) async fn export(
     client: &mut QueryClient,
     pages: &mut Pages,
-    format: ExportFormat,
+    format: &str,
     columns: &[String],
     out: &mut impl Write,
     written: &mut u64,
 ) -> Result<()> {
     let (columns, progress, paint) = (columns.join(","), progress(), TextStyle::stdout());
-    let mut parameters = vec![("format", format.name())];
+    let mut parameters = vec![("format", format)];
     parameters.extend((!columns.is_empty()).then_some(("columns", columns.as_str())));
     while let Some(page) = pages.next_raw(client, &parameters).await? {
         if paint.terminal {

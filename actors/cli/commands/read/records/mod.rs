@@ -10,25 +10,45 @@ mod record;
 use std::io::Write;
 
 use anyhow::Result;
+use clap::ValueEnum;
 
 use crate::cluster::query::QueryClient;
 use crate::commands::pluralize;
 use crate::output::screen::OutputTerminal;
 pub(crate) use args::RecordArgs;
 use context::ContextPrinter;
-pub(crate) use export::ExportFormat;
 pub(crate) use format::RecordFormatter;
 pub(crate) use pages::{Direction, PAGE_RECORDS_MAX, PageRequest, Pages, RecordFilter, SearchUnsupported};
 pub(crate) use record::{Record, RecordId};
 
 /// How records are printed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RecordOutput {
+    /// One line per record, with its time and labels
     Lines,
+    /// Aligned columns
     Table,
+    /// Export one JSON object per record
+    Ndjson,
+    /// Export one row per record
+    Csv,
+    /// Export the text of each line
+    Text,
     /// A response of Loki's `query_range`.
+    #[value(skip)]
     LokiJson,
-    Export(ExportFormat),
+}
+
+impl RecordOutput {
+    /// Returns the `format` parameter for an output that the node writes.
+    pub(super) fn export_format(self) -> Option<&'static str> {
+        match self {
+            Self::Ndjson => Some("ndjson"),
+            Self::Csv => Some("csv"),
+            Self::Text => Some("text"),
+            Self::Lines | Self::Table | Self::LokiJson => None,
+        }
+    }
 }
 
 /// Prints the records of `request`. Returns true if there were any.
@@ -43,17 +63,15 @@ pub(crate) async fn print(
     let mut formatter = RecordFormatter::new(screen.paint, args.raw, args.fields.clone());
     let context = args.context().map(|options| ContextPrinter::new(options, &request));
     let (mut pages, mut printed) = (Pages::new(request), 0);
-    let outcome = match (output, context) {
-        (RecordOutput::Export(format), _) => {
-            export::export(client, &mut pages, format, &args.columns, &mut out, &mut printed).await
+    let outcome = match (output.export_format(), context) {
+        (Some(format), _) => export::export(client, &mut pages, format, &args.columns, &mut out, &mut printed).await,
+        (None, _) if output == RecordOutput::LokiJson => {
+            export::write_loki_response(client, &mut pages, &mut out, &mut printed).await
         }
-        (RecordOutput::LokiJson, _) => export::write_loki_response(client, &mut pages, &mut out, &mut printed).await,
-        (RecordOutput::Lines, Some(mut context)) => {
+        (None, Some(mut context)) if output == RecordOutput::Lines => {
             context.print(client, &mut pages, &mut formatter, &mut out, &mut printed).await
         }
-        (RecordOutput::Lines, None) | (RecordOutput::Table, _) => {
-            print_pages(client, &mut pages, &mut formatter, output, &mut out, &mut printed).await
-        }
+        (None, _) => print_pages(client, &mut pages, &mut formatter, output, &mut out, &mut printed).await,
     };
     // Messages wait for the pager to exit, which would otherwise draw over them.
     let closed = out.finish();
