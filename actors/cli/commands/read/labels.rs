@@ -6,6 +6,7 @@ use anyhow::Result;
 use clap::Args as ClapArgs;
 
 use super::list::ListArgs;
+use crate::cluster::query::exit_code;
 use crate::commands::percent_encode;
 
 /// List label names, or the values of one label
@@ -37,5 +38,5 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         None => "labels".to_owned(),
         Some(name) => format!("label/{}/values", percent_encode(name)),
     };
-    args.list.run(&path, &params, String::clone).await
+    exit_code(args.list.print(&path, &params, String::clone).await, args.list.fail_empty)
 }

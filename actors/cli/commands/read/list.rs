@@ -1,7 +1,6 @@
 //! Arguments and output shared by the `labels` and `series` commands.
 
 use std::io::Write as _;
-use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
@@ -11,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::range::RangeArgs;
 use super::records::report_partial;
-use crate::cluster::query::{QueryClient, exit_code};
+use crate::cluster::query::QueryClient;
 use crate::commands::TenantScopedNodesArgs;
 use crate::output::screen::OutputTerminal;
 
@@ -27,7 +26,7 @@ pub(crate) struct ListArgs {
     no_pager: bool,
     /// Use grep's exit codes: 1 if nothing was found, 2 if the request failed
     #[arg(long)]
-    fail_empty: bool,
+    pub(super) fail_empty: bool,
     /// Return a partial result if a shard is unavailable
     #[arg(long)]
     partial: bool,
@@ -46,19 +45,8 @@ struct ListResponseBody<T> {
 }
 
 impl ListArgs {
-    /// Requests a list from `path` under `/loki/api/v1/` and prints one line per item.
-    ///
-    /// With `--fail-empty`, a failure is returned as exit code 2 instead of an error.
-    pub(crate) async fn run<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        params: &[(&str, &str)],
-        line: impl Fn(&T) -> String,
-    ) -> Result<ExitCode> {
-        exit_code(self.fetch_and_print(path, params, line).await, self.fail_empty)
-    }
-
-    async fn fetch_and_print<T: DeserializeOwned>(
+    /// Requests a list from `path` under `/loki/api/v1/` and prints one line per item. Returns true if there were any.
+    pub(super) async fn print<T: DeserializeOwned>(
         &self,
         path: &str,
         params: &[(&str, &str)],

@@ -7,6 +7,7 @@ use anyhow::Result;
 use clap::Args as ClapArgs;
 
 use super::list::ListArgs;
+use crate::cluster::query::exit_code;
 use crate::commands::selector;
 
 /// List the streams that match a selector
@@ -33,5 +34,5 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let params: Vec<(&str, &str)> = args.selectors.iter().map(|selector| ("match[]", selector.as_str())).collect();
     let line = |stream: &BTreeMap<String, String>| selector(stream.iter().map(|(name, value)| (&**name, &**value)));
-    args.list.run("series", &params, line).await
+    exit_code(args.list.print("series", &params, line).await, args.list.fail_empty)
 }
