@@ -15,6 +15,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args as ClapArgs;
 use millpond_actors::runtime::host::telemetry;
+use millpond_actors::runtime::supervision::RestartPolicy;
 use millpond_agent::shipper::{Shipper, ShipperSettings};
 use millpond_agent::sources::SourceSettings;
 use millpond_core::access::check_tenant;
@@ -112,7 +113,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         let listener = listener.with_context(|| format!("cannot listen on {address}; choose another with --listen"))?;
         listen = Some(listener.local_addr()?);
         let endpoint = metrics::Endpoint::new(listener, &shipper, client, tree.handle());
-        tree.add_task("metrics", move || Arc::clone(&endpoint).serve());
+        // A failure of the endpoint does not affect shipping.
+        tree.add("metrics", RestartPolicy::ISOLATED, move || Arc::clone(&endpoint).serve());
     }
     telemetry::start(&Config::single().node)?;
     log_start(&sources, &nodes.urls(), &dir, listen, shipper.status().spool.records);

@@ -46,16 +46,7 @@ impl AgentTree {
         self.shippers.push(Arc::clone(shipper));
     }
 
-    /// Adds a task whose failure does not affect shipping.
-    pub(super) fn add_task<T: Future<Output = ()> + Send + 'static>(
-        &mut self,
-        name: &str,
-        task: impl Fn() -> T + Clone + Send + Sync + 'static,
-    ) {
-        self.add(name, RestartPolicy::ISOLATED, task);
-    }
-
-    fn add<T: Future<Output = ()> + Send + 'static>(
+    pub(super) fn add<T: Future<Output = ()> + Send + 'static>(
         &mut self,
         name: &str,
         policy: RestartPolicy,
