@@ -66,6 +66,11 @@ pub enum NotOwned {
         "a copy of this cluster has used it, or these data directories were rolled back. If all other copies are gone"
     )]
     UsedByCopy,
+    #[error(
+        "a copy of this cluster has used it after its upgrade, or these data directories were rolled back to before the upgrade. If all \
+         other copies are gone and `millpond upgrade finish` has run here"
+    )]
+    UsedAfterUpgrade,
     #[error("it is attached read-only. If the cluster that wrote it is gone for good")]
     ReadOnly,
 }

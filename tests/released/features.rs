@@ -180,3 +180,34 @@ async fn the_spool_of_its_agent_is_delivered() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_data_directory_from_before_the_upgrade_changes_no_store_that_was_marked_after_it() {
+    let (mut upgraded, mut old) = (prepare(), prepare());
+    upgraded.start_node(1).await;
+    upgraded.run(&["upgrade", "finish", "--node", &upgraded.url(1)]).await;
+    let markers = ["tier/owners", "backup/owners"].map(|dir| (upgraded.dir.path().join(dir), old.dir.path().join(dir)));
+    wait_until("the stores are marked", WAIT_TIMEOUT, async || {
+        if markers.iter().all(|(dir, _)| files(dir, "").len() >= 2) { Ok(()) } else { Err(String::new()) }
+    })
+    .await;
+    upgraded.cluster.node(1).kill().unwrap();
+    for (from, to) in markers {
+        fs::rename(from, to).unwrap();
+    }
+    old.start_node(1).await;
+    let node = old.url(1);
+    let refused = old.run_failing(&["backup", "run", "file:///proc/self/cwd/backup", "--node", &node]).await;
+    assert!(refused.contains("rolled back to before the upgrade"), "{refused}");
+    wait_until("the status names the cause", WAIT_TIMEOUT, async || {
+        let status = old.run(&["status", "--node", &node]).await;
+        if status.contains("cwd/tier: a copy of this cluster has used it after") { Ok(()) } else { Err(status) }
+    })
+    .await;
+
+    old.run(&["upgrade", "finish", "--node", &node]).await;
+    for store in ["file:///proc/self/cwd/tier", "file:///proc/self/cwd/backup"] {
+        old.run(&["store", "adopt", store, "--node", &node]).await;
+    }
+    old.run(&["backup", "run", "file:///proc/self/cwd/backup", "--node", &node]).await;
+}

@@ -36,9 +36,9 @@ type Outcome = Result<(), RollbackSign>;
 
 /// Fails if any store has a sign.
 pub(crate) async fn check(context: &NodeContext, needs_proof: bool) -> Outcome {
-    if !Ownership::of_tier(context).is_supported() {
-        return Ok(());
-    }
+    // Before the upgrade, no store can prove anything, and other nodes may not know the request.
+    let is_upgraded = Ownership::of_tier(context).is_supported();
+    let needs_proof = needs_proof && is_upgraded;
     check_adopted(context)?;
     let mut checks: Vec<BoxFuture<'_, Outcome>> = Vec::new();
     if let Some(url) = context.tier.recorded_url() {
@@ -50,7 +50,7 @@ pub(crate) async fn check(context: &NodeContext, needs_proof: bool) -> Outcome {
     }
     let mut seen_here = BTreeMap::new();
     for location in locations::all(context)? {
-        let writer = location.other_writer(context);
+        let writer = location.other_writer(context).filter(|_| is_upgraded);
         if let Some(node) = writer {
             checks.push(Box::pin(ask_writer(context, node, location.url.to_string(), needs_proof)));
         }
@@ -86,7 +86,10 @@ pub(super) async fn check_backups(context: &NodeContext, url: BackupStoreUrl, ne
 async fn judge(url: String, needs_proof: bool, check: impl Future<Output = Outcome>) -> Outcome {
     match timeout(limits::BACKUP_HOLDERS_DEADLINE, check).await.unwrap_or(Err(RollbackSign::Silent { url })) {
         Err(RollbackSign::Ownership(OwnershipError::NotOwned { why: NotOwned::OtherName(_), .. })) => Ok(()),
-        sign @ Err(RollbackSign::Ownership(OwnershipError::NotOwned { why: NotOwned::UsedByCopy, .. })) => sign,
+        sign @ Err(RollbackSign::Ownership(OwnershipError::NotOwned {
+            why: NotOwned::UsedByCopy | NotOwned::UsedAfterUpgrade,
+            ..
+        })) => sign,
         doubt if needs_proof => doubt,
         Ok(()) | Err(_) => Ok(()),
     }

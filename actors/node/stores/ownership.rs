@@ -62,7 +62,7 @@ pub enum OwnershipError {
     Unreachable(#[from] MetadataUnreachable),
 }
 
-/// One store of this cluster. Before cluster version 11, every check passes and nothing is recorded.
+/// One store of this cluster. Before cluster version 11, nothing is recorded, and a check only looks for the markers of a later state.
 #[derive(Debug)]
 pub struct Ownership<'a> {
     context: &'a NodeContext,
@@ -148,7 +148,17 @@ impl<'a> Ownership<'a> {
 
     /// Fails unless the store is this cluster's. Writes nothing.
     pub async fn check(&self, store: &dyn ObjectStore) -> Result<(), OwnershipError> {
-        if self.is_supported() { self.inspect(store).await.map(drop) } else { Ok(()) }
+        if self.is_supported() { self.inspect(store).await.map(drop) } else { self.check_before_upgrade(store).await }
+    }
+
+    /// A cluster writes markers only after its upgrade, so any that it finds before then come from a copy or a lost state.
+    async fn check_before_upgrade(&self, store: &dyn ObjectStore) -> Result<(), OwnershipError> {
+        let is_marked = store.list(MARKERS_DIR.to_owned()).await?.iter().any(|object| self.has_cluster_of(object));
+        // This node may only be the last to learn of the upgrade.
+        if is_marked && self.context.current_cluster().await?.version() < ClusterVersion::RECOVERY {
+            return Err(self.refusal(NotOwned::UsedAfterUpgrade));
+        }
+        Ok(())
     }
 
     /// Fails if the key file does not open the store, or if a write would encrypt a store that another cluster uses, unless this one has adopted it.
@@ -157,8 +167,7 @@ impl<'a> Ownership<'a> {
         if !encrypts || !self.is_supported() || self.epoch() > 0 {
             return Ok(());
         }
-        let is_other =
-            |object: &String| object.contains('/') && object.split('-').next() != self.name.split('-').next();
+        let is_other = |object: &String| object.contains('/') && !self.has_cluster_of(object);
         let is_shared = store.list(MARKERS_DIR.to_owned()).await?.iter().any(is_other);
         if is_shared { Err(OwnershipError::Plaintext { url: self.url.clone() }) } else { Ok(()) }
     }
@@ -166,7 +175,7 @@ impl<'a> Ownership<'a> {
     /// Like [`Self::check`], and also for the claims that other nodes have made on this backup store, or made under another URL.
     pub async fn check_all_claims(&self, store: &dyn ObjectStore) -> Result<(), OwnershipError> {
         if !self.is_supported() {
-            return Ok(());
+            return self.check_before_upgrade(store).await;
         }
         for claim in self.all_claims(store).await? {
             claim.inspect(store).await?;
@@ -178,9 +187,9 @@ impl<'a> Ownership<'a> {
     /// a copy, and that store may have gone on since. So they count only if they show another owner, or that a store which
     /// was never used at this URL is an older copy. That one lacks the delete requests that have finished since.
     async fn all_claims(&self, store: &dyn ObjectStore) -> Result<Vec<Self>, OwnershipError> {
-        let (objects, cluster) = (store.list(MARKERS_DIR.to_owned()).await?, self.name.split('-').next());
+        let objects = store.list(MARKERS_DIR.to_owned()).await?;
         let dirs = objects.iter().filter_map(|object| Some(object.split_once('/')?.0));
-        let own = dirs.filter(|dir| dir.split('-').next() == cluster && !dir.ends_with(TIER));
+        let own = dirs.filter(|dir| self.has_cluster_of(dir) && !dir.ends_with(TIER));
         let is_new = !own.clone().any(|name| self.has_url_of(name));
         let mut claims = Vec::new();
         for name in own.chain([self.name.as_str()]).collect::<BTreeSet<_>>() {
@@ -198,6 +207,10 @@ impl<'a> Ownership<'a> {
             claims.push(claim);
         }
         Ok(claims)
+    }
+
+    fn has_cluster_of(&self, name: &str) -> bool {
+        self.name.split('-').next() == name.split('-').next()
     }
 
     fn has_url_of(&self, name: &str) -> bool {
@@ -250,7 +263,7 @@ impl<'a> Ownership<'a> {
     /// Like [`Self::check`], and then marks the store, so that the check fails for every earlier copy of this cluster.
     pub async fn claim(&self, store: &dyn ObjectStore) -> Result<(), OwnershipError> {
         if !self.is_supported() {
-            return Ok(());
+            return self.check_before_upgrade(store).await;
         }
         let nonce = || self.context.env.random.next_u64();
         let write = |marker| store.put(self.object(marker), Bytes::from_static(MARKER_TEXT));
