@@ -72,7 +72,12 @@ impl StorageHandle {
             self.renew_grace(&hidden).await?;
         }
         let newest = match FormerTier::get(cluster.catalogue(), url.as_str())? {
-            _ if self.is_tier(url) => self.adopt_tier(&cluster, request).await.map(|()| None),
+            _ if self.is_tier(url) => {
+                self.adopt_tier(&cluster, request).await?;
+                // Backups may have been made to the same URL.
+                let has_backups = locations::known_urls(&cluster)?.iter().any(|known| url.is(known.as_str()));
+                if has_backups { self.adopt_backups(&cluster, url, request).await } else { Ok(None) }
+            }
             Some(former) => self.adopt_former(&cluster, former, request).await.map(|()| None),
             None => self.adopt_backups(&cluster, url, request).await,
         }?;

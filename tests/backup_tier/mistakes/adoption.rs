@@ -499,3 +499,12 @@ async fn a_tier_can_be_moved_after_its_adoption_has_failed() {
         source.change_store(&["move", &old, &new]).await.unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn adopting_a_tier_also_adopts_the_backups_at_its_url() {
+    let mut source = Source::start(1, "1h").await;
+    source.back_up(1, "tier").await;
+    source.restart(|_, settings| settings.replacen("name = \"", "name = \"renamed-", 1)).await;
+    source.change_store(&["adopt", &url(&source.path("tier"))]).await.unwrap();
+    source.back_up(1, "tier").await;
+}
