@@ -10,10 +10,9 @@ use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use millpond_core::backup::wire::ExtendedRequest;
 use millpond_core::backup::{
-    BackupHorizon, BackupManifest, RestoreProgress, SavedDelete, SavedDeleteChange, ancestors, inherited_delete_ids,
-    reconcile,
+    BackupHorizon, BackupManifest, SavedDelete, SavedDeleteChange, ancestors, inherited_delete_ids, reconcile,
 };
-use millpond_core::cluster::{Catalogue, ClusterState, Recovery, Versioned};
+use millpond_core::cluster::{ClusterState, Recovery, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::id::{ClusterId, ClusterVersion, RaftIndex};
@@ -25,13 +24,14 @@ use super::peer;
 use super::run::BackupRunError;
 use super::store::{BackupStore, BackupStoreError};
 use crate::context::NodeContext;
-use crate::stores::ownership::{OwnershipError, check_adopted};
+use crate::stores::ownership::check_adopted;
 
 /// Saves the requests whenever they change. It runs on the leader of the metadata group.
 #[derive(Debug, Default)]
 pub struct DeleteSaver {
     last: Option<Attempt>,
-    last_shared: Option<(Versions, Instant)>,
+    /// When the inherited requests are shared again unless these versions change, and the last outcome.
+    shared: Option<(Versions, Instant, Result<(), String>)>,
 }
 
 /// The catalogue's versions of the requests and of the stores, the cluster version, and the number of ancestors.
@@ -47,19 +47,25 @@ struct Attempt {
 impl DeleteSaver {
     /// Updates every store, unless that was done recently and nothing has changed since.
     pub async fn save_if_due(&mut self, context: &NodeContext) -> Result<(), String> {
-        let versions = versions(context);
-        let is_recent =
-            |at: Versions, ended: Instant| at == versions && ended.elapsed() < limits::BACKUP_DELETES_INTERVAL;
-        if !self.last_shared.is_some_and(|(at, ended)| is_recent(at, ended)) {
-            if let Err(error) = share_inherited(context).await {
-                tracing::warn!(%error, "cannot copy the restored cluster's delete requests between its backup stores; will retry");
-            }
-            self.last_shared = Some((versions, Instant::now()));
-        }
-        match &self.last {
-            Some(last) if last.outcome.is_ok() && is_recent(last.versions, last.ended) => Ok(()),
+        let is_recent = |last: &Attempt| last.ended.elapsed() < limits::BACKUP_DELETES_INTERVAL;
+        let saved = match &self.last {
+            Some(last) if last.outcome.is_ok() && last.versions == versions(context) && is_recent(last) => Ok(()),
             Some(_) | None => self.save(context).await,
+        };
+        saved.and(self.share_if_due(context).await)
+    }
+
+    async fn share_if_due(&mut self, context: &NodeContext) -> Result<(), String> {
+        let (versions, began) = (versions(context), Instant::now());
+        if let Some((_, _, outcome)) = self.shared.as_ref().filter(|(at, due, _)| *at == versions && began < *due) {
+            return outcome.clone();
         }
+        let outcome = share_inherited(context).await;
+        // A silent store must not take up the coordinator's time.
+        let retry = limits::BACKUP_DELETES_RETRY.max(began.elapsed() * 10);
+        let pause = if outcome.is_ok() { limits::BACKUP_DELETES_INTERVAL } else { retry };
+        self.shared = Some((versions, Instant::now() + pause, outcome.clone()));
+        outcome
     }
 
     /// Updates every store. Soon after a failure, it only repeats the error.
@@ -185,16 +191,14 @@ async fn settle_inherited(
     Ok(())
 }
 
-/// Returns a store's copies of the ancestors' requests with these ids.
-async fn saved_inherited(
-    store: &BackupStore,
-    catalogue: &Catalogue,
-    ids: &BTreeSet<String>,
-) -> Result<Vec<SavedDelete>, BackupRunError> {
-    let mut found = Vec::new();
-    for ancestor in ancestors(catalogue)? {
-        found
-            .extend(store.saved_deletes(ancestor).await?.into_iter().flatten().filter(|saved| ids.contains(&saved.id)));
+/// Returns a store's copies of the ancestors' requests that this cluster has applied.
+async fn saved_inherited(context: &NodeContext, store: &BackupStore) -> Result<Vec<SavedDelete>, BackupRunError> {
+    let catalogue = context.state.cluster().current().catalogue().clone();
+    let (applied, mut found) = (inherited_delete_ids(&catalogue)?, Vec::new());
+    for ancestor in ancestors(&catalogue)? {
+        found.extend(
+            store.saved_deletes(ancestor).await?.into_iter().flatten().filter(|saved| applied.contains(&saved.id)),
+        );
     }
     Ok(found)
 }
@@ -213,46 +217,57 @@ async fn partition_needed(
     }))
 }
 
-/// Copies the ancestors' requests that a restore has applied to the stores that were down when their cluster was lost.
-async fn share_inherited(context: &NodeContext) -> Result<(), BackupRunError> {
-    let catalogue = &context.state.cluster().current().catalogue().clone();
-    let applied =
-        &catalogue.all::<RestoreProgress>()?.into_iter().flat_map(|it| it.value.deletes).collect::<BTreeSet<_>>();
-    let known = locations::all(context).map_err(OwnershipError::from)?;
-    if applied.is_empty() || known.len() < 2 {
+/// Copies the ancestors' requests to the stores that were down when their cluster was lost. Only final ones are copied, because a store
+/// that lacks another may have got its cancellation.
+async fn share_inherited(context: &NodeContext) -> Result<(), String> {
+    let mut known = locations::all(context).map_err(|error| error.to_string())?;
+    known.retain(|location| location.other_writer(context).is_none());
+    let has_inherited =
+        inherited_delete_ids(context.state.cluster().current().catalogue()).is_ok_and(|ids| !ids.is_empty());
+    if !has_inherited || known.len() < 2 || check_adopted(context).is_err() {
         return Ok(());
     }
-    check_adopted(context)?;
     let read = |location: BackupLocation| async move {
         let store = locations::open_store(context, location.url.clone(), false).await?;
         location.check(context, &store).await?;
-        Ok((saved_inherited(&store, catalogue, applied).await?, store))
+        Ok((saved_inherited(context, &store).await?, store))
     };
-    let stores = join_all(known.into_iter().map(|location| in_time(read(location)))).await;
-    let all: &BTreeMap<_, _> =
-        &stores.iter().flatten().flat_map(|(saved, _)| saved).map(|saved| (saved.id.clone(), saved.clone())).collect();
-    let complete = |read: Result<(Vec<SavedDelete>, BackupStore), BackupRunError>| async move {
-        let (saved, store) = read?;
-        let lacking = all.values().filter(|other| saved.iter().all(|own| own.id != other.id)).cloned().collect();
-        for needed in partition_needed(&store, lacking).await?.0 {
-            store.save_delete(&needed).await?;
-        }
-        Ok(())
+    let stores = join_all(known.iter().cloned().map(|location| in_time(read(location)))).await;
+    let finals = stores.iter().flatten().flat_map(|(saved, _)| saved).filter(|saved| saved.is_final);
+    let finals: &BTreeMap<_, _> = &finals.map(|saved| (saved.id.clone(), saved.clone())).collect();
+    let complete = |(BackupLocation { url, .. }, read): (_, Result<(Vec<SavedDelete>, BackupStore), String>)| async move {
+        let failed = |why| {
+            format!(
+                "the backup store {url} may lack delete requests from before the restore or recovery: {why}. If it is gone for good or \
+                 this is a trial restore, run `millpond store detach {url}`"
+            )
+        };
+        let (saved, store) = read.map_err(failed)?;
+        let lacking = finals.values().filter(|other| saved.iter().all(|own| own.id != other.id)).cloned().collect();
+        let save = async {
+            for needed in partition_needed(&store, lacking).await?.0 {
+                store.save_delete(&needed).await?;
+            }
+            Ok(())
+        };
+        in_time(save).await.map_err(failed)
     };
-    join_all(stores.into_iter().map(|read| in_time(complete(read)))).await.into_iter().collect()
+    join_all(known.into_iter().zip(stores).filter(|_| !finals.is_empty()).map(complete)).await.into_iter().collect()
 }
 
-async fn in_time<T>(work: impl Future<Output = Result<T, BackupRunError>>) -> Result<T, BackupRunError> {
-    let late = || BackupRunError::Deletes("a store did not respond".to_owned());
-    timeout(limits::BACKUP_DELETES_DEADLINE, work).await.unwrap_or_else(|_| Err(late()))
+async fn in_time<T>(work: impl Future<Output = Result<T, BackupRunError>>) -> Result<T, String> {
+    let outcome = timeout(limits::BACKUP_DELETES_DEADLINE, work).await.map_err(|_| "it did not respond")?;
+    outcome.map_err(|error| error.to_string())
 }
 
 /// Removes the ancestors' requests that this cluster has applied, once no backup needs them. Their own clusters may be gone.
 pub(super) async fn forget_inherited(context: &NodeContext, store: &BackupStore) -> Result<(), BackupRunError> {
-    let catalogue = context.state.cluster().current().catalogue().clone();
-    let saved = saved_inherited(store, &catalogue, &inherited_delete_ids(&catalogue)?).await?;
-    for unneeded in partition_needed(store, saved).await?.1 {
-        store.remove_saved_delete(ClusterId(unneeded.cluster), &unneeded.id).await?;
+    let (_, unneeded) = partition_needed(store, saved_inherited(context, store).await?).await?;
+    // This may be the only copy of a request that another store needs.
+    if !unneeded.is_empty() && share_inherited(context).await.is_ok() {
+        for saved in unneeded {
+            store.remove_saved_delete(ClusterId(saved.cluster), &saved.id).await?;
+        }
     }
     Ok(())
 }

@@ -309,21 +309,31 @@ async fn a_loss_can_be_accepted_although_every_backup_has_failed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_cluster_passes_a_delete_on_to_a_store_that_was_down_when_its_source_was_lost() {
-    let mut source = Source::start(1, "1h").await;
-    let (kept, (id, _)) = (unmarked(&records_of(&source.world, "api").await), source.back_up(1, "backups").await);
-    source.back_up(1, "other").await;
-    fs::rename(source.path("backups"), source.path("away")).unwrap();
-    source.delete_marked().await;
-    wait_until("the other store has the request", WAIT_TIMEOUT, async || {
-        containing(&source.path("other"), "is_final").pop().ok_or_else(String::new)
-    })
-    .await;
-    source.world = TestCluster::start(1, "").await;
-    fs::rename(source.path("away"), source.path("backups")).unwrap();
-    run_ok(&["restore", "--from", &url(&source.path("other")), "--to", &source.world.url(1)], &[]).await;
-    source.wait_for_saved_requests(1).await;
-    assert_eq!(source.restore(&id).await.0, kept);
+async fn a_restored_cluster_passes_a_delete_on_to_a_store_that_was_down_unless_it_may_have_been_cancelled() {
+    for (grace, is_final) in [("0s", true), ("1h", false)] {
+        let mut source = Source::start(1, grace).await;
+        let (all, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
+        source.back_up(1, "other").await;
+        fs::rename(source.path("backups"), source.path("away")).unwrap();
+        let request = source.delete_marked().await;
+        wait_until("the other store has the request", WAIT_TIMEOUT, async || {
+            containing(&source.path("other"), &format!("\"is_final\":{is_final}")).pop().ok_or_else(String::new)
+        })
+        .await;
+        source.world = TestCluster::start(1, "").await;
+        let output = source
+            .world
+            .command(&["restore", "--from", &url(&source.path("other")), "--to", &source.world.url(1)])
+            .await;
+        let warns = format!("{output:?}").contains(&format!("repeat them in this one: {request}"));
+        assert!(output.status.success() && warns != is_final, "{output:?}");
+        if is_final {
+            source.wait_for_status("may lack delete requests").await;
+        }
+        fs::rename(source.path("away"), source.path("backups")).unwrap();
+        source.wait_for_saved_requests(is_final.into()).await;
+        assert_eq!(source.restore(&id).await.0, if is_final { unmarked(&all) } else { all });
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -84,6 +84,15 @@ impl<'a> Requests<'a> {
                 listed(&doubtful)
             );
         }
+        let open: BTreeSet<_> =
+            self.source.iter().filter(|saved| !saved.is_final).map(|saved| saved.id.clone()).collect();
+        if !open.is_empty() && newest.backup_stores.len() > 1 {
+            eprintln!(
+                "warning: these delete requests could still be cancelled, and a backup store that was down may lack them. If their \
+                 cluster is lost, repeat them in this one: {}",
+                listed(&open)
+            );
+        }
         if !lost.is_empty() {
             let why = format!(
                 "the store lacks these delete requests, so this backup brings their records back: {}",
