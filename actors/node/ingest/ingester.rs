@@ -8,23 +8,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use millpond_core::config::Config;
 use millpond_core::id::{ClusterVersion, NodeId, ShardId};
 use millpond_core::limits;
 use millpond_core::protocol::{ProtocolError, TimestampBounds};
+use millpond_core::routing::ShardRoutingStrategy;
 use ractor::RpcReplyPort;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::dispatch::{DispatchClusterView, Effect, Event, IngestDispatcher};
 use super::{IngestResult, IngestStatus, IngestSubmission};
+use crate::context::NodeContext;
 use crate::context::messages::ReplicaMessage;
 use crate::context::messages::append::{AppendOutcome, AppendReply};
 use crate::context::state::{LEADER_POLL, NodeState, TimeBounds};
 use crate::ingest::metrics::IngestMetrics;
 use crate::ingest::prepare::{FamilySizes, ShardSplitOptions, SplitIngestRequest, prepare};
-use crate::peers::links::{PeerLinks, RpcMethod};
-use crate::runtime::env::{Env, ThreadPoolKind};
+use crate::peers::links::RpcMethod;
+use crate::runtime::env::ThreadPoolKind;
 use crate::runtime::supervision::{Actor, ActorError, SelfRef};
 
 pub enum IngesterMessage {
@@ -45,21 +45,12 @@ pub struct UnclaimedRequest {
 const TIME_UNKNOWN: &str =
     "a timestamp is ahead of this node's clock, which it cannot check without a majority; retry the whole request";
 
-pub struct IngesterArguments {
-    /// The node's configuration, for the retention age and the stream limit of tenants without their own.
-    pub config: watch::Receiver<Arc<Config>>,
-    /// How streams are routed to shards.
-    pub strategy: millpond_core::routing::ShardRoutingStrategy,
-    pub node_state: NodeState,
-    pub links: PeerLinks,
-    pub env: Env,
-    pub metrics: Arc<IngestMetrics>,
-}
-
 /// The actor that sends the records of ingest requests to their shard leaders.
 pub struct Ingester {
     myself: SelfRef<IngesterMessage>,
-    arguments: IngesterArguments,
+    context: NodeContext,
+    strategy: ShardRoutingStrategy,
+    metrics: Arc<IngestMetrics>,
     dispatch: IngestDispatcher,
     /// Reply ports by request id.
     replies: BTreeMap<u64, RpcReplyPort<IngestResult>>,
@@ -87,13 +78,16 @@ impl DispatchClusterView for NodeState {
 
 impl Actor for Ingester {
     type Message = IngesterMessage;
-    type Arguments = IngesterArguments;
+    type Arguments = (NodeContext, ShardRoutingStrategy);
 
-    async fn pre_start(myself: &SelfRef<IngesterMessage>, arguments: IngesterArguments) -> Result<Self, ActorError> {
-        let knobs = &arguments.env.knobs;
+    async fn pre_start(
+        myself: &SelfRef<IngesterMessage>,
+        (context, strategy): Self::Arguments,
+    ) -> Result<Self, ActorError> {
+        let (knobs, metrics) = (&context.env.knobs, context.metrics.of());
         let dispatch = IngestDispatcher::new(knobs.entry_bytes_max, knobs.entries_in_flight_max);
         let (replies, unclaimed) = Default::default();
-        Ok(Self { myself: myself.clone(), arguments, dispatch, replies, unclaimed, ticking: false })
+        Ok(Self { myself: myself.clone(), context, strategy, metrics, dispatch, replies, unclaimed, ticking: false })
     }
 
     async fn handle(&mut self, _: &SelfRef<IngesterMessage>, message: IngesterMessage) -> Result<(), ActorError> {
@@ -111,7 +105,7 @@ impl Ingester {
                 if let Event::Prepared { outcome: Ok(prepared), .. } = &event
                     && let Some(counts) = &prepared.piped
                 {
-                    self.arguments.metrics.piped(**counts);
+                    self.metrics.piped(**counts);
                 }
                 self.advance(event)
             }
@@ -125,20 +119,18 @@ impl Ingester {
     fn submit(&mut self, submission: IngestSubmission, reply: RpcReplyPort<IngestResult>) {
         let request = self.dispatch.open(Instant::now(), submission.allows_partial());
         self.replies.insert(request, reply);
-        let (env, node_state) = (self.arguments.env.clone(), self.arguments.node_state.clone());
+        let (env, node_state) = (&self.context.env, self.context.state.clone());
         let (shards, writable_shards) = (node_state.shards().initial_count(), node_state.writable_shards());
         let tenant = submission.content.tenant().cloned();
-        let bounds =
-            tenant.as_ref().map(|tenant| self.arguments.node_state.tenants().limits(tenant)).unwrap_or_default();
-        let config = Arc::clone(&self.arguments.config.borrow());
-        let streams_max =
-            bounds.stream_limit(config.cluster.streams_per_tenant, self.arguments.node_state.cluster().version());
-        let (strategy, part_bytes_max) = (self.arguments.strategy, env.knobs.part_bytes_max);
+        let bounds = tenant.as_ref().map(|tenant| node_state.tenants().limits(tenant)).unwrap_or_default();
+        let config = self.context.config();
+        let streams_max = bounds.stream_limit(config.cluster.streams_per_tenant, node_state.cluster().version());
+        let (strategy, part_bytes_max) = (self.strategy, env.knobs.part_bytes_max);
         let rules = ShardSplitOptions { shards, writable_shards, strategy, part_bytes_max, streams_max };
         let (now, nonce) = (env.clock.now(), env.random.next_u64());
         // Use this node's clock only within the bounds of its peers' clocks, so that a wrong local clock cannot reject records or give them
         // wrong timestamps.
-        let mut time = self.arguments.node_state.time().bounds(now);
+        let mut time = node_state.time().bounds(now);
         if millpond_core::mutant!(OwnClockTrusted) {
             time = TimeBounds { earliest: now, latest: now, is_majority: true };
         }
@@ -182,7 +174,7 @@ impl Ingester {
         }
         let address = self.myself.clone();
         // If the ingester has stopped, its pending requests have already failed.
-        self.arguments.env.blocking.run(ThreadPoolKind::Work, Box::new(move || drop(address.cast(work()))));
+        self.context.env.blocking.run(ThreadPoolKind::Work, Box::new(move || drop(address.cast(work()))));
     }
 
     fn claim(&mut self, request: u64, unclaimed: Box<UnclaimedRequest>) {
@@ -205,7 +197,7 @@ impl Ingester {
     /// Passes an event to the dispatcher and executes the resulting effects.
     fn advance(&mut self, event: Event) {
         let mut claimed = Vec::new();
-        for effect in self.dispatch.handle(Instant::now(), &self.arguments.node_state, event) {
+        for effect in self.dispatch.handle(Instant::now(), &self.context.state, event) {
             match effect {
                 Effect::Send { entry_id, shard, to, payload } => self.send(entry_id, shard, to, payload),
                 Effect::Encode { request, sizes } => claimed.push((request, sizes)),
@@ -218,7 +210,7 @@ impl Ingester {
                 }
                 Effect::Duplicate => {
                     tracing::debug!(name: "duplicate_part", "received a duplicate part");
-                    self.arguments.metrics.duplicates.inc();
+                    self.metrics.duplicates.inc();
                 }
             }
         }
@@ -229,13 +221,13 @@ impl Ingester {
     }
 
     fn send(&self, entry_id: u64, shard: ShardId, leader: NodeId, payload: Bytes) {
-        if leader == self.arguments.node_state.node {
+        if leader == self.context.state.node {
             let address = self.myself.clone();
             // The reply reports an outcome even if it is dropped unsent. If the ingester has stopped, its clients retry.
             let reply = AppendReply::new(move |outcome| {
                 drop(address.cast(IngesterMessage::Event(Event::AppendCompleted { entry_id, outcome })))
             });
-            if let Some(replica) = self.arguments.node_state.shards().replica(shard) {
+            if let Some(replica) = self.context.state.shards().replica(shard) {
                 let _ = replica.cast(ReplicaMessage::Append { payload, reply });
             }
             return;
@@ -244,9 +236,9 @@ impl Ingester {
         body.put_u32_le(shard.0);
         body.put_slice(&payload);
         // If all disks are slow, an entry waits for two syncs.
-        let deadline = limits::INGEST_DEADLINE
-            .min(limits::FORWARD_DEADLINE + 2 * self.arguments.node_state.health().disk_latency());
-        let call = self.arguments.links.call(leader, RpcMethod::Append, body.freeze(), deadline);
+        let deadline =
+            limits::INGEST_DEADLINE.min(limits::FORWARD_DEADLINE + 2 * self.context.state.health().disk_latency());
+        let call = self.context.links.call(leader, RpcMethod::Append, body.freeze(), deadline);
         self.myself.cast_when(async move {
             let outcome = match call.await {
                 Ok(answer) => AppendOutcome::decode(&answer),
@@ -261,7 +253,7 @@ impl Ingester {
         if let AppendOutcome::NotLeader(Some(leader)) = outcome
             && let Some((shard, request)) = self.dispatch.destination(entry_id)
         {
-            self.arguments.node_state.shards().set_leader_hint(shard, request, leader);
+            self.context.state.shards().set_leader_hint(shard, request, leader);
         }
         self.advance(Event::AppendCompleted { entry_id, outcome });
     }

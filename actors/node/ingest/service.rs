@@ -2,7 +2,7 @@
 
 use super::IngestAdmission;
 use super::handler::IngestHandler;
-use super::ingester::{Ingester, IngesterArguments, IngesterMessage};
+use super::ingester::{Ingester, IngesterMessage};
 use super::metrics::IngestMetrics;
 use crate::context::NodeContext;
 use crate::runtime::supervision::{ActorAddress, ChildSpec};
@@ -34,12 +34,5 @@ pub fn service(context: &NodeContext, admission: &IngestAdmission, handler: &Ing
 fn ingester(context: &NodeContext, address: &ActorAddress<IngesterMessage>) -> ChildSpec {
     let strategy = context.config().cluster.routing;
     let context = context.clone();
-    ChildSpec::new::<Ingester>(address, context.env.knobs.isolated, move || IngesterArguments {
-        config: context.config.subscribe(),
-        strategy,
-        node_state: context.state.clone(),
-        links: context.links.clone(),
-        env: context.env.clone(),
-        metrics: context.metrics.of(),
-    })
+    ChildSpec::new::<Ingester>(address, context.env.knobs.isolated, move || (context.clone(), strategy))
 }
