@@ -29,20 +29,14 @@ pub struct IngestHandler {
     /// Generates idempotency keys for batches that have none.
     pub random: Arc<dyn RandomSource>,
     pub spool: ChunkSpool,
-    /// Provides the node list for clients that discover nodes.
-    pub context: Arc<NodeContext>,
+    /// Provides the node's readiness and disk space, and the node list for clients that discover nodes.
+    pub context: NodeContext,
 }
 
 impl IngestHandler {
     pub fn new(admission: IngestAdmission, context: &NodeContext) -> Self {
         let (metrics, random) = (context.metrics.of(), Arc::clone(&context.env.random));
-        Self {
-            admission,
-            metrics,
-            random,
-            spool: ChunkSpool::new(context.env.clone()),
-            context: Arc::new(context.clone()),
-        }
+        Self { admission, metrics, random, spool: ChunkSpool::new(context.env.clone()), context: context.clone() }
     }
 
     /// Rejects a request before its body is read if the tenant is over its rate limit.

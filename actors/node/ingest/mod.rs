@@ -34,11 +34,10 @@ use ractor::concurrency::oneshot;
 pub use self::backlog::{IngestBacklog, IngestQueueTicket};
 use self::dispatch::DISKS_FULL;
 pub use self::dispatch::NOT_FORMED;
-use crate::context::memory::{MemoryPool, MemoryReservation};
-use crate::context::state::NodeState;
+use crate::context::NodeContext;
+use crate::context::memory::MemoryReservation;
 use crate::ingest::ingester::IngesterMessage;
 use crate::ingest::pipelines::TenantPipelines;
-use crate::runtime::env::Env;
 use crate::runtime::supervision::ActorAddress;
 
 /// An ingest request, before decoding.
@@ -276,11 +275,10 @@ pub enum IngestStatus {
 /// Admits ingest requests and routes them to an ingester. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct IngestAdmission {
-    memory: MemoryPool,
+    context: NodeContext,
     ingesters: Arc<[ActorAddress<IngesterMessage>]>,
     next: Arc<AtomicUsize>,
     backlog: IngestBacklog,
-    node_state: NodeState,
     pipelines: Arc<TenantPipelines>,
 }
 
@@ -292,21 +290,15 @@ pub const TOO_MANY_STREAMS: &str =
 pub const REQUEST_MEMORY_FULL: &str = "too many bytes are waiting to be replicated; slow down";
 
 impl IngestAdmission {
-    /// Routes to `ingesters` and reserves request memory from `memory`.
-    pub fn new(
-        memory: MemoryPool,
-        ingesters: Vec<ActorAddress<IngesterMessage>>,
-        node_state: NodeState,
-        env: Env,
-    ) -> Self {
+    /// Routes to `ingesters` and reserves memory from the node's request pool.
+    pub fn new(context: &NodeContext, ingesters: Vec<ActorAddress<IngesterMessage>>) -> Self {
         assert!(!ingesters.is_empty(), "at least one ingester is required");
         Self {
-            memory,
+            context: context.clone(),
             ingesters: ingesters.into(),
             next: Arc::default(),
             backlog: IngestBacklog::default(),
-            pipelines: Arc::new(TenantPipelines::new(node_state.clone(), env)),
-            node_state,
+            pipelines: Arc::new(TenantPipelines::new(context.state.clone(), context.env.clone())),
         }
     }
 
@@ -319,35 +311,26 @@ impl IngestAdmission {
     ///
     /// Only the fixed overhead is reserved here. Memory for the body is reserved as it arrives, because the client may never send it.
     pub fn admit(&self, announced: usize) -> Result<MemoryReservation, &'static str> {
-        if !(0..self.node_state.writable_shards()).any(|shard| self.node_state.has_room(ShardId(shard))) {
+        let (state, memory) = (&self.context.state, &self.context.memory.requests);
+        if !(0..state.writable_shards()).any(|shard| state.has_room(ShardId(shard))) {
             return Err(DISKS_FULL);
         }
         if self.backlog.is_overloaded() {
             return Err("this node is overloaded with writes; slow down, or send to another node");
         }
-        let fits = self.memory.available() >= (limits::REQUEST_OVERHEAD_BYTES + announced) as u64;
-        let charge = fits.then(|| self.memory.reserve(limits::REQUEST_OVERHEAD_BYTES as u64)).flatten();
+        let fits = memory.available() >= (limits::REQUEST_OVERHEAD_BYTES + announced) as u64;
+        let charge = fits.then(|| memory.reserve(limits::REQUEST_OVERHEAD_BYTES as u64)).flatten();
         charge.ok_or(REQUEST_MEMORY_FULL)
-    }
-
-    /// Checks that this node has disk space for spooling.
-    pub fn check_disk_space(&self) -> Result<(), &'static str> {
-        self.node_state.disk().check_space()
     }
 
     /// Returns an empty reservation, for a streamed body whose memory is reserved as it arrives.
     pub fn empty_reservation(&self) -> MemoryReservation {
-        self.memory.empty_reservation()
-    }
-
-    /// Checks that this node is ready to store records.
-    pub fn ready(&self) -> Result<(), String> {
-        self.node_state.ready()
+        self.context.memory.requests.empty_reservation()
     }
 
     /// Returns how long the tenant must wait, if it has exceeded its rate limit.
     pub fn rate_limit_delay(&self, tenant: &str) -> Option<Duration> {
-        self.node_state.tenants().check_rate(tenant).err()
+        self.context.state.tenants().check_rate(tenant).err()
     }
 
     /// Stores a request's records after its tenant's pipeline, and waits for the result. Restored records have already passed theirs.

@@ -13,12 +13,7 @@ const SUPERVISOR: &str = "ingest";
 /// Creates the handle through which records are submitted. There is one ingester for each worker thread.
 pub fn admission(context: &NodeContext) -> IngestAdmission {
     let address = |number| context.tree.register(&format!("ingester-{number}"), Some(SUPERVISOR));
-    IngestAdmission::new(
-        context.memory.requests.clone(),
-        (0..context.env.blocking.workers()).map(address).collect(),
-        context.state.clone(),
-        context.env.clone(),
-    )
+    IngestAdmission::new(context, (0..context.env.blocking.workers()).map(address).collect())
 }
 
 pub fn service(context: &NodeContext, admission: &IngestAdmission, handler: &IngestHandler) -> NodeService {

@@ -193,7 +193,7 @@ pub(super) fn probe(parts: &Parts, _: &[u8], ingest: &IngestHandler) -> Response
     let name = parts.uri.path().rsplit('/').next().unwrap_or_default();
     let licence = json!({ "uid": "millpond", "type": "basic", "mode": "basic", "status": "active" });
     let body = match segment(parts, 0).unwrap_or_default() {
-        "_cluster" | "_cat" => match ingest.admission.ready() {
+        "_cluster" | "_cat" => match ingest.context.state.ready() {
             Ok(()) => json!({ "cluster_name": "millpond", "status": "green", "timed_out": false }),
             Err(why) => return failure(&RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)),
         },

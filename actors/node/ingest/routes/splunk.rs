@@ -104,7 +104,7 @@ pub(super) fn acks(parts: &Parts, body: &[u8], _: &IngestHandler) -> Response {
 }
 
 pub(super) fn health(parts: &Parts, _: &[u8], ingest: &IngestHandler) -> Response {
-    match ingest.admission.ready() {
+    match ingest.context.state.ready() {
         Ok(()) => answer_json(StatusCode::OK, &status_body(SplunkStatusCode::Healthy, "HEC is healthy")),
         Err(why) => failure(parts, &RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)),
     }

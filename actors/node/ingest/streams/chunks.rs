@@ -56,7 +56,7 @@ impl SpooledChunk {
         inbox: &mut StreamBuffer,
     ) -> Result<bool, RequestError> {
         let (length, offset) = (self.outline.feed(inbox.bytes())?, self.space.bytes());
-        relay.ingest.admission.check_disk_space().map_err(spool_error)?;
+        relay.ingest.context.state.disk().check_space().map_err(spool_error)?;
         if !self.space.grow(length as u64) {
             return Err(spool_error(format_args!("the spool is full ({} MiB)", limits::SPOOL_BYTES_MAX >> 20)));
         }
