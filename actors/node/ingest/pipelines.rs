@@ -4,7 +4,6 @@
 //! once. From then on, only tenants with a pipeline depend on the metadata group: they are refused while the confirmation has expired.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -30,16 +29,11 @@ const UNUSABLE: &str =
 /// One version of a tenant's pipeline, which the first write compiles. `None` if that failed.
 type CompiledPipeline = Arc<OnceCell<Option<Arc<Pipeline>>>>;
 
+#[derive(Debug)]
 pub struct TenantPipelines {
     state: NodeState,
     env: Env,
     compiled: Mutex<BTreeMap<String, (RaftIndex, CompiledPipeline)>>,
-}
-
-impl fmt::Debug for TenantPipelines {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TenantPipelines").finish_non_exhaustive()
-    }
 }
 
 /// Compiles a pipeline on a worker thread, because its regular expressions may take long. Returns `None` after a panic.
