@@ -26,13 +26,6 @@ pub(super) struct QueuedShardBatch {
     pub(super) is_claim: bool,
 }
 
-impl QueuedShardBatch {
-    /// Returns the encoded size of this batch within a Raft entry.
-    fn bytes(&self) -> usize {
-        self.part.bytes()
-    }
-}
-
 /// The record batches (parts) waiting to be sent to one shard's leader, in arrival order.
 #[derive(Default)]
 pub(super) struct ShardSendQueue {
@@ -88,14 +81,14 @@ impl RetryReason {
 impl ShardSendQueue {
     /// Queues a record batch at its position in arrival order.
     pub(super) fn put(&mut self, carried: QueuedShardBatch) {
-        self.waiting_bytes += carried.bytes();
+        self.waiting_bytes += carried.part.bytes();
         self.waiting.insert(carried.sequence, carried);
     }
 
     /// Removes the queued batches of an ingest request that has already been answered.
     pub(super) fn remove_request(&mut self, request: u64) {
         self.waiting.retain(|_, carried| carried.request != request);
-        self.waiting_bytes = self.waiting.values().map(QueuedShardBatch::bytes).sum();
+        self.waiting_bytes = self.waiting.values().map(|carried| carried.part.bytes()).sum();
     }
 
     /// Returns true if the next Raft entry may be sent to the leader. While an entry is in flight, a small amount of queued data waits for
@@ -130,7 +123,7 @@ impl ShardSendQueue {
     pub(super) fn take_entry(&mut self, bytes_max: usize) -> (Vec<QueuedShardBatch>, Bytes) {
         let (mut carried, mut bytes) = (Vec::<QueuedShardBatch>::new(), Command::BATCH_OVERHEAD);
         while let Some(next) = self.waiting.first_entry() {
-            let size = next.get().bytes();
+            let size = next.get().part.bytes();
             let full = bytes + size > bytes_max || carried.len() == limits::SUB_BATCHES_MAX;
             let kind = |batch: &QueuedShardBatch| (batch.is_claim, batch.allow_partial, batch.part.sequence.is_some());
             let differs = carried.first().is_some_and(|first| kind(first) != kind(next.get()));
