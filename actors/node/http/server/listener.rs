@@ -10,7 +10,6 @@ use millpond_core::access::TokenHash;
 use millpond_core::limits;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::connection;
@@ -19,7 +18,7 @@ use super::service::HttpService;
 use super::slots::ConnectionSlots;
 use super::socket::{ClientSocket, ConnectionPermit};
 use crate::listeners::port::{BoundPort, PortSettings};
-use crate::runtime::supervision::{Actor, ActorError, SelfRef};
+use crate::runtime::supervision::{AbortOnDrop, Actor, ActorError, SelfRef};
 use crate::security::tls::NodeTlsContext;
 
 #[derive(Debug)]
@@ -52,20 +51,14 @@ pub struct HttpArguments {
 
 #[derive(Debug)]
 pub struct HttpListener {
+    accepting: AbortOnDrop,
     threads: ConnectionRuntimes,
     tls: Option<NodeTlsContext>,
     service: HttpService,
     slots: ConnectionSlots,
     closing: watch::Receiver<bool>,
-    accepting: JoinHandle<()>,
     /// The time of the last warning that the connection limit is reached.
     last_warning: Option<Instant>,
-}
-
-impl Drop for HttpListener {
-    fn drop(&mut self) {
-        self.accepting.abort();
-    }
 }
 
 impl Actor for HttpListener {
@@ -77,12 +70,12 @@ impl Actor for HttpListener {
             arguments;
         let sockets = ports.iter().filter_map(BoundPort::http).chain([(socket, PortSettings::default())]);
         let accepting = join_all(sockets.map(|socket| accept(socket, slots.clone(), myself.clone())));
-        let accepting = myself.spawn_on(threads.ingest(), async { drop(accepting.await) });
-        Ok(Self { threads, tls, service, slots, closing, accepting, last_warning: None })
+        let accepting = AbortOnDrop(myself.spawn_on(threads.ingest(), async { drop(accepting.await) }));
+        Ok(Self { accepting, threads, tls, service, slots, closing, last_warning: None })
     }
 
     async fn post_stop(&mut self, _: &SelfRef<HttpMessage>) -> Result<(), ActorError> {
-        self.accepting.abort();
+        self.accepting.0.abort();
         // Let current requests finish, up to a timeout.
         self.slots.wait_until_empty(limits::CLOSE_WAIT).await;
         Ok(())
