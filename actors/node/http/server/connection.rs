@@ -90,20 +90,18 @@ impl ClientSocket {
 
     /// Serves the connection until it ends or is evicted, or until the listener closes and the current request is complete.
     ///
-    /// The connection counts against the connection limit while the socket is open, including as a WebSocket. After its first request that
-    /// is not an ingest request, it moves to the `others` runtime.
+    /// `slot` counts against the connection limit while the socket is open, including as a WebSocket. After its first request that
+    /// is not an ingest request, the connection moves to the `others` runtime.
     pub(super) async fn serve(
         self: Arc<Self>,
         read_half: OwnedReadHalf,
-        taken: ConnectionPermits,
+        slot: ConnectionPermit,
         http: HttpService,
         tls: Option<NodeTlsContext>,
-        closing: watch::Receiver<bool>,
-        others: Handle,
+        served: ConnectionContext,
     ) {
-        let ConnectionPermits { accepted, slot } = taken;
         let stream = SharedSocket::new(Arc::clone(&self), read_half, slot);
-        let Some((wire, is_http2)) = self.handshake(stream, tls.as_ref(), &http, &closing).await else { return };
+        let Some((wire, is_http2)) = self.handshake(stream, tls.as_ref(), &http, &served.closing).await else { return };
         let info = Arc::new(ConnectionInfo {
             address: self.socket().peer_addr().ok().map(|from| from.ip()),
             names: wire.names(),
@@ -122,7 +120,6 @@ impl ClientSocket {
                 Ok::<_, Infallible>(response)
             }
         });
-        let served = ConnectionContext { closing, others, accepted };
         if is_http2 {
             let connection = http2::Builder::new(TokioExecutor::new())
                 .max_concurrent_streams(limits::STREAMS_PER_CONNECTION_MAX)
@@ -214,22 +211,13 @@ where
     }
 }
 
-/// What the task of one HTTP connection holds: the shutdown signal, the runtime for non-ingest requests, and its permit under the limit on
-/// accepted connections.
-struct ConnectionContext {
-    closing: watch::Receiver<bool>,
-    others: Handle,
-    accepted: ConnectionPermit,
-}
-
-/// The two permits by which a connection counts against the connection limits.
-#[derive(Debug)]
-pub(super) struct ConnectionPermits {
+/// What the task of one HTTP connection holds: the shutdown signal, the runtime for non-ingest requests, and a permit.
+pub(super) struct ConnectionContext {
+    pub(super) closing: watch::Receiver<bool>,
+    pub(super) others: Handle,
     /// Counts against the limit on accepted connections, which includes those still waiting to be served. Held until hyper has finished
     /// with the connection.
     pub(super) accepted: ConnectionPermit,
-    /// Counts against the limit on connections being served. Held while the socket is open.
-    pub(super) slot: ConnectionPermit,
 }
 
 /// Waits until the node stops.

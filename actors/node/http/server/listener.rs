@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::connection;
+use super::connection::ConnectionContext;
 use super::runtimes::ConnectionRuntimes;
 use super::service::HttpService;
 use super::slots::ConnectionSlots;
@@ -84,18 +84,18 @@ impl Actor for HttpListener {
     #[expect(clippy::disallowed_methods, reason = "a panic closes only its own connection")]
     async fn handle(&mut self, _: &SelfRef<HttpMessage>, message: HttpMessage) -> Result<(), ActorError> {
         let HttpMessage::Accepted(stream, accepted, port) = message;
-        let ((client, read_half), closing, tls) = (ClientSocket::new(stream), self.closing.clone(), self.tls.clone());
-        let (senders, others) = (self.threads.ingest(), self.threads.general().clone());
+        let ((client, read_half), tls) = (ClientSocket::new(stream), self.tls.clone());
+        let served =
+            ConnectionContext { closing: self.closing.clone(), others: self.threads.general().clone(), accepted };
         if let Some(slot) = self.slots.take() {
-            let (http, taken) = (self.service.for_port(port), connection::ConnectionPermits { accepted, slot });
-            senders.spawn(client.serve(read_half, taken, http, tls, closing, others));
+            self.threads.ingest().spawn(client.serve(read_half, slot, self.service.for_port(port), tls, served));
             return Ok(());
         }
         self.warn_slots_exhausted();
         let (slot, http) = (self.slots.take_reserved(&client), self.service.for_reserved_slot());
-        others.clone().spawn(async move {
+        self.threads.general().spawn(async move {
             let Some(slot) = slot.await else { return client.refuse() };
-            client.serve(read_half, connection::ConnectionPermits { accepted, slot }, http, tls, closing, others).await;
+            client.serve(read_half, slot, http, tls, served).await;
         });
         Ok(())
     }
