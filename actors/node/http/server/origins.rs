@@ -69,16 +69,17 @@ impl OriginPolicy<'_> {
         serve: impl FnOnce(Request) -> F,
     ) -> Response {
         let sender = self.source(request.headers().get(header::ORIGIN), request.headers());
-        if sender != RequestSource::Allowed {
-            return self.check_and_serve(sender, request, serve).await;
-        }
-        let origin = request.headers().get(header::ORIGIN).cloned().expect("an allowed page has an Origin header");
-        let is_preflight = request.method() == Method::OPTIONS;
+        let allowed = request.headers().get(header::ORIGIN).filter(|_| sender == RequestSource::Allowed).cloned();
+        let is_preflight = allowed.is_some() && request.method() == Method::OPTIONS;
         let mut response = if is_preflight {
             preflight_response(request.headers())
+        } else if let Err(refused) = self.check(sender, request.method(), request.headers()) {
+            drain(request.into_body());
+            refused.into_response()
         } else {
-            self.check_and_serve(sender, request, serve).await
+            serve(request).await
         };
+        let Some(origin) = allowed else { return response };
         let headers = response.headers_mut();
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         // `navigator.sendBeacon`, which pages use for their last records, always includes credentials.
@@ -86,21 +87,6 @@ impl OriginPolicy<'_> {
         headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
         headers.append(header::VARY, HeaderValue::from_name(header::ORIGIN));
         response
-    }
-
-    async fn check_and_serve<F: Future<Output = Response>>(
-        &self,
-        sender: RequestSource,
-        request: Request,
-        serve: impl FnOnce(Request) -> F,
-    ) -> Response {
-        match self.check(sender, request.method(), request.headers()) {
-            Ok(()) => serve(request).await,
-            Err(refused) => {
-                drain(request.into_body());
-                refused.into_response()
-            }
-        }
     }
 
     fn source(&self, origin: Option<&HeaderValue>, headers: &HeaderMap) -> RequestSource {
