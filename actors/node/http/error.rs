@@ -1,6 +1,5 @@
 //! The error of a client's request, shared by HTTP and the stream listeners.
 
-use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use millpond_client::ErrorCode;
@@ -150,12 +149,9 @@ impl From<CancelledByOperator> for RequestError {
 /// Responds with the message as plain text, and attaches it for the audit log.
 impl IntoResponse for RequestError {
     fn into_response(self) -> Response {
-        let mut response = Response::new(Body::from(format!("{}\n", self.message)));
-        *response.status_mut() = self.status;
-        let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        self.add_headers(headers);
+        let headers = [(header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+        let mut response = (self.status, headers, format!("{}\n", self.message)).into_response();
+        self.add_headers(response.headers_mut());
         response.extensions_mut().insert(AuditDetail(self.message.into()));
         response
     }

@@ -1,7 +1,6 @@
 //! The response to `POST /loki/api/v1/push`: 204 if all records were stored, and otherwise a plain text error. If only some records were
 //! rejected, the status is 400, which clients do not retry.
 
-use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
@@ -22,9 +21,7 @@ pub(super) fn respond(result: IngestResultRef<'_>) -> Response {
 }
 
 fn text(status: StatusCode, why: &str) -> Response {
-    let body = Body::from(format!("{}\n", why.trim_end()));
-    (status, [(header::CONTENT_TYPE, "text/plain; charset=utf-8"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")], body)
-        .into_response()
+    (status, [(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], format!("{}\n", why.trim_end())).into_response()
 }
 
 #[cfg(test)]
