@@ -49,7 +49,6 @@ use crate::metadata;
 use crate::query::running::{CancelledByOperator, QueryDescription, QueryOutcome, QueryText};
 use crate::query::{QueryAdmission, QueryRequest, QueryScope};
 use crate::runtime::env::ThreadPoolKind;
-use crate::runtime::supervision::ChildSpec;
 
 /// The supervisor's name in the supervision tree.
 pub const SUPERVISOR: &str = "alerts";
@@ -104,10 +103,6 @@ impl AlertsHandle {
     pub fn new(context: &NodeContext, queries: &QueryAdmission, ingest: &IngestAdmission) -> Self {
         let (context, queries, ingest) = (context.clone(), queries.clone(), ingest.clone());
         Self { context, queries, ingest, table: Arc::default(), statuses: Arc::default() }
-    }
-
-    pub fn children(&self) -> Vec<ChildSpec> {
-        vec![evaluator::spec(self)]
     }
 
     /// Returns the median clock of the cluster. A node whose own clock is ahead would evaluate windows that have no records yet.

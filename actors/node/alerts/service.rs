@@ -8,9 +8,9 @@ use crate::service::NodeService;
 
 pub fn service(alerts: &AlertsHandle) -> NodeService {
     metrics::register(alerts);
-    let evaluator = alerts.clone();
+    let for_child = alerts.clone();
     NodeService::new(SUPERVISOR)
-        .supervisor(&alerts.context, move || evaluator.children())
+        .supervisor(&alerts.context, move || vec![super::evaluator::spec(&for_child)])
         .routes(super::routes::routes(alerts))
         .peer_method(RpcMethod::Alerts, alerts, serve::<GetRuleStatuses>)
 }

@@ -32,7 +32,6 @@ use self::metrics::KafkaMetrics;
 pub use self::remote::{GroupDeletion, GroupFilter, TenantFilter};
 use crate::context::NodeContext;
 use crate::query::{QueryAdmission, QueryRequest, QueryScope};
-use crate::runtime::supervision::ChildSpec;
 
 /// The supervisor's name in the supervision tree.
 pub const SUPERVISOR: &str = "kafka";
@@ -64,10 +63,6 @@ impl KafkaHandle {
         let (coordinator, inbox) = mpsc::channel(limits::GROUP_REQUESTS_WAITING_MAX);
         let (context, queries) = (context.clone(), queries.clone());
         Self { metrics: context.metrics.of(), context, queries, coordinator, inbox: Arc::new(Mutex::new(inbox)) }
-    }
-
-    pub fn children(&self) -> Vec<ChildSpec> {
-        vec![coordinator::spec(self)]
     }
 
     /// Returns `None` if this node is not the coordinator, or stops being it before it responds.

@@ -7,9 +7,9 @@ use crate::peers::links::RpcMethod;
 use crate::service::NodeService;
 
 pub fn service(kafka: &KafkaHandle) -> NodeService {
-    let coordinator = kafka.clone();
+    let for_child = kafka.clone();
     NodeService::new(SUPERVISOR)
-        .supervisor(&kafka.context, move || coordinator.children())
+        .supervisor(&kafka.context, move || vec![super::coordinator::spec(&for_child)])
         .routes(super::routes::routes(kafka))
         .peer_method(RpcMethod::Groups, kafka, serve_either::<DescribeGroups, DeleteGroup>)
 }
