@@ -25,8 +25,6 @@ pub enum GroupError {
     #[error("a group of this name belongs to an author with another selector; choose another name or namespace")]
     OtherAuthor,
     #[error("{0}")]
-    Full(String),
-    #[error("{0}")]
     Unavailable(String),
 }
 
@@ -38,7 +36,7 @@ impl From<RuleFailure> for GroupError {
 
 impl From<CatalogueError> for GroupError {
     fn from(error: CatalogueError) -> Self {
-        if let CatalogueError::Refused(why) = error { Self::Full(why) } else { Self::Unavailable(error.to_string()) }
+        if let CatalogueError::Refused(why) = error { Self::Invalid(why) } else { Self::Unavailable(error.to_string()) }
     }
 }
 
@@ -189,7 +187,7 @@ fn check_room(table: &RuleTable, group: &OwnedGroup) -> Result<(), GroupError> {
         ("the cluster", others().map(size).sum(), limits::RULES_MAX),
     ] {
         if count + size(group) > max {
-            return Err(GroupError::Full(format!("{owner} may have at most {max} rules; delete some first")));
+            return Err(GroupError::Invalid(format!("{owner} may have at most {max} rules; delete some first")));
         }
     }
     Ok(())

@@ -55,7 +55,7 @@ pub fn routes(alerts: &AlertsHandle) -> Routes {
 impl From<GroupError> for RequestError {
     fn from(error: GroupError) -> Self {
         let status = match error {
-            GroupError::Invalid(_) | GroupError::Full(_) => StatusCode::BAD_REQUEST,
+            GroupError::Invalid(_) => StatusCode::BAD_REQUEST,
             GroupError::UpgradeUnfinished | GroupError::OtherAuthor => StatusCode::CONFLICT,
             GroupError::Exists => StatusCode::PRECONDITION_FAILED,
             GroupError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
