@@ -1,6 +1,6 @@
 //! Delivers one rule's stored notifications to one destination, in order and at least once.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use millpond_core::config::ReceiverSettings;
@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::term::{Term, destination_name};
 use super::{RetryPause, RuleFailure};
 use crate::runtime::env::receivers::{ReceiverError, ReceiverRequest};
+use crate::runtime::supervision::lock_unpoisoned;
 
 /// Paces the requests of all rules to one receiver.
 #[derive(Debug)]
@@ -27,7 +28,7 @@ pub(super) struct ReceiverGate {
 
 impl ReceiverGate {
     fn of(term: &Term, receiver: &ReceiverSettings) -> Arc<Self> {
-        let (mut gates, kind) = (term.gates.lock().unwrap_or_else(PoisonError::into_inner), receiver.kind);
+        let (mut gates, kind) = (lock_unpoisoned(&term.gates), receiver.kind);
         if let Some(gate) = gates.get(receiver.name.as_str()).filter(|gate| gate.kind == kind) {
             return Arc::clone(gate);
         }
@@ -39,7 +40,7 @@ impl ReceiverGate {
 
     /// Keeps further requests back for `pause`, and returns when the next may start.
     fn hold(&self, pause: Duration) -> Instant {
-        let mut not_before = self.not_before.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut not_before = lock_unpoisoned(&self.not_before);
         *not_before = (*not_before).max(Instant::now() + pause);
         *not_before
     }

@@ -4,7 +4,7 @@
 //! the other continues from that state.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use millpond_core::cluster::{Catalogue, CatalogueValue, ClusterCommand, Versioned};
@@ -22,6 +22,7 @@ use super::delivery::ReceiverGate;
 use super::metrics::AlertMetrics;
 use super::{AlertsHandle, RuleFailure};
 use crate::metadata::catalogue::{CatalogueError, change_catalogue};
+use crate::runtime::supervision::lock_unpoisoned;
 
 /// The number of rules whose states can change at once.
 const STATE_LOCKS: usize = 64;
@@ -42,9 +43,7 @@ impl Default for QuerySlots {
 impl QuerySlots {
     pub(super) async fn acquire(&self, tenant: &str) -> [OwnedSemaphorePermit; 2] {
         let new = || Arc::new(Semaphore::new(limits::RULE_QUERIES_PER_TENANT_MAX));
-        let own = Arc::clone(
-            self.tenants.lock().unwrap_or_else(PoisonError::into_inner).entry(tenant.to_owned()).or_insert_with(new),
-        );
+        let own = Arc::clone(lock_unpoisoned(&self.tenants).entry(tenant.to_owned()).or_insert_with(new));
         let own = own.acquire_owned().await.expect("the semaphore is never closed");
         [own, Arc::clone(&self.all).acquire_owned().await.expect("the semaphore is never closed")]
     }
@@ -134,13 +133,11 @@ impl Term {
         state.rule = rule.clone();
         let dropped = state.record(evaluated, &config.cluster.alerts.selected(&rule.tenant, &rule.receivers));
         let dropped = dropped.map_err(|error| RuleFailure::Permanent(error.to_string()))?;
-        match stored {
-            Some(stored) => self.commit::<RuleState>(&rule.id, stored.version, stored.replace(&state)).await?,
-            None => {
-                self.commit::<RuleState>(&rule.id, RaftIndex(0), ClusterCommand::create_object(&rule.id, &state))
-                    .await?
-            }
-        }
+        let (version, command) = match stored {
+            Some(stored) => (stored.version, stored.replace(&state)),
+            None => (RaftIndex(0), ClusterCommand::create_object(&rule.id, &state)),
+        };
+        self.commit::<RuleState>(&rule.id, version, command).await?;
         for destination in dropped.iter().flat_map(|notification| &notification.owed) {
             self.dropped(rule, destination, 1, "too many are waiting");
         }
