@@ -18,7 +18,7 @@ use std::sync::Arc;
 use millpond_core::access::Principal;
 use millpond_core::kafka::api::groups::{GroupRequest, GroupResponse};
 use millpond_core::kafka::error::ErrorCode;
-use millpond_core::kafka::groups::{Event, GroupDescription, GroupId};
+use millpond_core::kafka::groups::{Event, GroupId};
 use millpond_core::limits;
 use millpond_core::protocol::kafka::TOPIC_LABEL;
 use millpond_core::query::QueryError;
@@ -81,17 +81,6 @@ impl KafkaHandle {
         self.call(|reply| CoordinatorMessage::Event(Box::new(Event::Request { group, request, reply })))
             .await
             .unwrap_or(refusal)
-    }
-
-    /// Removes the offsets of a group without members, if this node is the coordinator.
-    pub async fn delete_group(&self, group: GroupId) -> ErrorCode {
-        let response = self.call(|reply| CoordinatorMessage::Event(Box::new(Event::Delete { group, reply }))).await;
-        response.map_or(ErrorCode::NotCoordinator, |response| response.error())
-    }
-
-    /// Returns the groups that have members, or `None` if this node is not the coordinator.
-    pub async fn active_groups(&self) -> Option<Vec<(GroupId, GroupDescription)>> {
-        self.call(CoordinatorMessage::Describe).await
     }
 
     /// Returns the topics that have recent records, without the feeds.

@@ -6,12 +6,13 @@ use std::time::Duration;
 use millpond_core::access::AUDIT_TENANT;
 use millpond_core::id::ShardId;
 use millpond_core::kafka::error::ErrorCode;
-use millpond_core::kafka::groups::{GroupDescription, GroupId};
+use millpond_core::kafka::groups::{Event, GroupDescription, GroupId};
 use millpond_core::limits;
 use millpond_core::link::RpcMethod;
 use serde::{Deserialize, Serialize};
 
 use super::KafkaHandle;
+use super::coordinator::CoordinatorMessage;
 use crate::peers::call::PeerRequest;
 
 /// The tenants that a request reads. `None` means all except the audit log, as in a query.
@@ -60,11 +61,12 @@ impl PeerRequest for DescribeGroups {
 
     async fn respond(self, kafka: &KafkaHandle) -> Result<Self::Response, String> {
         let Self::Describe(filter) = self;
-        let groups = kafka.active_groups().await;
+        let groups = kafka.call(CoordinatorMessage::Describe).await;
         Ok(groups.map(|groups| groups.into_iter().filter(|(group, _)| filter.matches(group)).collect()))
     }
 }
 
+/// Removes the offsets of a group without members.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum DeleteGroup {
     Delete(GroupId),
@@ -83,7 +85,8 @@ impl PeerRequest for DeleteGroup {
             (ErrorCode::NonEmptyGroup, GroupDeletion::HasMembers),
             (ErrorCode::GroupIdNotFound, GroupDeletion::NotFound),
         ];
-        let code = kafka.delete_group(group).await;
+        let response = kafka.call(|reply| CoordinatorMessage::Event(Box::new(Event::Delete { group, reply }))).await;
+        let code = response.map_or(ErrorCode::NotCoordinator, |response| response.error());
         Ok(outcomes.into_iter().find_map(|(known, outcome)| (known == code).then_some(outcome)))
     }
 }
