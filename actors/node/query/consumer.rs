@@ -17,13 +17,12 @@ use millpond_core::query::split::{OffsetRange, ReadExtent, ReadOptions};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::offsets::{found, nothing_from};
-use super::reader::{ShardQueryResult, ShardReader, ShardReaderFactory, run_in_slice};
+use super::reader::{ShardQueryResult, ShardReader, run_in_slice};
 use super::time_slices::track_buffer;
 use super::{QueryAdmission, QueryScope};
 
 #[derive(Debug)]
 pub struct ConsumerReader {
-    readers: ShardReaderFactory,
     /// Holds the memory of encoded messages. It reads nothing, because the scheduler would make it wait for that very memory.
     reader: ShardReader,
     scope: QueryScope,
@@ -43,14 +42,14 @@ pub struct ConsumerReadInfo {
 impl QueryAdmission {
     pub fn consumer(&self, scope: QueryScope) -> ConsumerReader {
         let reader = self.readers.reader(self.readers.scheduler().open(QueryOrigin::Tail));
-        ConsumerReader { readers: self.readers.clone(), reader, scope }
+        ConsumerReader { reader, scope }
     }
 }
 
 impl ConsumerReader {
     /// Returns a reader for one read. Unlike the consumer, a read finishes, so it may use the scheduler's reserve of memory.
     fn new_reader(&self) -> ShardReader {
-        self.readers.reader(self.readers.scheduler().open(QueryOrigin::Peer))
+        self.reader.readers.reader(self.reader.readers.scheduler().open(QueryOrigin::Peer))
     }
 
     /// Returns the shard's end if this node leads it.
@@ -91,7 +90,7 @@ impl ConsumerReader {
 
     /// Returns the query memory that is free for reading ahead.
     pub fn spare_bytes(&self) -> usize {
-        self.readers.scheduler().spare_bytes()
+        self.reader.readers.scheduler().spare_bytes()
     }
 
     /// Returns the fence that a read from this offset would have now. Fails if retention has removed the offset.
@@ -123,7 +122,7 @@ impl ConsumerReader {
         let extent = ReadExtent::Range(OffsetRange { start: query.from.unwrap_or(0), end: before });
         let reader =
             self.new_reader().with_options(ReadOptions { extent, ..ReadOptions::default() }).with_result_bytes(bytes);
-        let skipped = self.readers.skipped_by_consumers(&self.scope);
+        let skipped = self.reader.readers.skipped_by_consumers(&self.scope);
         let request = Arc::new(self.scope.request(ShardOperation::Offsets(query), skipped));
         let read = async {
             let local = match self.local_end(shard) {

@@ -12,7 +12,7 @@ use millpond_core::query::split::{OffsetRange, ReadExtent, ReadOptions};
 use tokio::time::Instant;
 
 use super::quota::TenantPermit;
-use super::reader::{ShardReader, ShardReaderFactory};
+use super::reader::ShardReader;
 use super::{QueryAdmission, QueryScope};
 
 /// One window, from 1824 to 2116, so that only offsets limit a count.
@@ -20,7 +20,6 @@ const ALL_TIME: (EvalPoints, i64) = (EvalPoints { start: i64::MAX / 2, step: 1, 
 
 #[derive(Debug)]
 pub struct RecordCounter {
-    readers: ShardReaderFactory,
     reader: ShardReader,
     _permit: TenantPermit,
 }
@@ -31,7 +30,7 @@ impl QueryAdmission {
         let permit = self.query_permit(scope)?;
         let reader = self.readers.reader(self.readers.scheduler().open_client()?);
         reader.cost().wait_until_runnable().await?;
-        Ok(RecordCounter { readers: self.readers.clone(), reader, _permit: permit })
+        Ok(RecordCounter { reader, _permit: permit })
     }
 }
 
@@ -52,7 +51,7 @@ impl RecordCounter {
             let ((points, window), grouping) = (ALL_TIME, Some(LabelGrouping::By(Vec::new())));
             let query = CountQuery { logs, bytes: false, window, points, grouping };
             let request =
-                Arc::new(scope.request(ShardOperation::Counts(query), self.readers.skipped_by_consumers(scope)));
+                Arc::new(scope.request(ShardOperation::Counts(query), self.reader.readers.skipped_by_consumers(scope)));
             let PartialData::Counts(table) = reader.read(shard, &request, deadline).await?.partial.found else {
                 let why = "the result type does not match the request".to_owned();
                 return Err(QueryError::Codec { what: "partial result".to_owned(), version: None, why });

@@ -64,10 +64,7 @@ pub(super) struct ShardReaderFactory {
 /// Reads shards for one query. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct ShardReader {
-    context: NodeContext,
-    calls: Arc<AtomicU64>,
-    frames: SharedFrameCache,
-    results: Option<Arc<dyn ResultStore>>,
+    pub(super) readers: ShardReaderFactory,
     cost: QueryHandle,
     options: ReadOptions,
     /// See [`ScanOptions::result_bytes`]. It applies to local reads only.
@@ -154,21 +151,9 @@ impl ShardReaderFactory {
 
     /// Returns a reader for one query.
     pub(super) fn reader(&self, cost: QueryHandle) -> ShardReader {
-        let (context, calls) = (self.context.clone(), Arc::clone(&self.calls));
-        let (frames, results) = (self.frames.clone(), self.results.clone());
-        let fence =
-            Arc::new(AtomicU64::new(context.state.cluster().current().catalogue().version::<DeleteRequest>().0));
-        ShardReader {
-            context,
-            calls,
-            frames,
-            results,
-            cost,
-            options: ReadOptions::default(),
-            result_bytes: 0,
-            fence,
-            stale: None,
-        }
+        let deletes = self.context.state.cluster().current().catalogue().version::<DeleteRequest>();
+        let (options, fence) = (ReadOptions::default(), Arc::new(AtomicU64::new(deletes.0)));
+        ShardReader { readers: self.clone(), cost, options, result_bytes: 0, fence, stale: None }
     }
 
     /// Returns the number of worker threads for scans.
@@ -220,7 +205,7 @@ impl ShardReaderFactory {
 
 impl ShardReader {
     pub(super) fn context(&self) -> &NodeContext {
-        &self.context
+        &self.readers.context
     }
 
     pub(super) fn cost(&self) -> &QueryHandle {
@@ -246,9 +231,9 @@ impl ShardReader {
     ) -> Result<ShardQueryResult, QueryError> {
         let reader = Self { options: ReadOptions::default(), stale: Some(stale), ..self.clone() };
         loop {
-            let view = logged_view(&self.context.state, shard).await;
+            let view = logged_view(&self.context().state, shard).await;
             let view = view.map_err(|refusal| QueryError::Unavailable { shard, why: refusal.to_string() })?;
-            let stats = ShardReadInfo { node: Some(self.context.env.node), ..ShardReadInfo::default() };
+            let stats = ShardReadInfo { node: Some(self.context().env.node), ..ShardReadInfo::default() };
             if let Some(answer) =
                 reader.scan(view, stats, request).await.map_err(|failure| failure.into_query_error(shard))?
             {
@@ -277,9 +262,9 @@ impl ShardReader {
 
     /// Waits until the local replica has applied past offset `past`, is not the leader, or `TAIL_WAIT` has elapsed.
     async fn wait_past(&self, shard: ShardId, past: u64) {
-        let Some(status) = self.context.state.shards().watch(shard) else { return };
+        let Some(status) = self.context().state.shards().watch(shard) else { return };
         let mut status = status.subscribe();
-        let node = self.context.env.node;
+        let node = self.context().env.node;
         let ready = status.wait_for(|status| status.report.next_offset.0 > past || status.report.leader != Some(node));
         // A timeout is not an error. The caller gets an empty result and polls again.
         let _ = timeout(limits::TAIL_WAIT, ready).await;
@@ -293,10 +278,10 @@ impl ShardReader {
         request: &Arc<ShardRequest>,
     ) -> Result<ShardQueryResult, QueryError> {
         // Such a node applies no delete request, although its peers reach it.
-        if self.context.state.is_stalled() {
+        if self.context().state.is_stalled() {
             return Err(QueryError::Unavailable { shard, why: "the disk of this node is stalled".to_owned() });
         }
-        if self.context.state.shards().leader(shard) == Some(self.context.env.node) {
+        if self.context().state.shards().leader(shard) == Some(self.context().env.node) {
             match self.read_as_leader(shard, request, None).await {
                 Err(ShardReadFailure::NotNow(_)) => {}
                 read => return read.map_err(|refusal| refusal.into_query_error(shard)),
@@ -343,11 +328,12 @@ impl ShardReader {
     async fn view(&self, shard: ShardId, linearizable: bool) -> Result<(ShardView, ShardReadInfo), ShardReadFailure> {
         let began = Instant::now();
         let not_now = |why: &str| ShardReadFailure::NotNow(why.to_owned());
-        let replica = self.context.state.shards().replica(shard).ok_or_else(|| not_now("the shard does not exist"))?;
+        let replica =
+            self.context().state.shards().replica(shard).ok_or_else(|| not_now("the shard does not exist"))?;
         let (reply, mut view) = oneshot();
         let read = ReplicaMessage::Read { linearizable, reply: reply.into() };
         replica.cast(read).map_err(|_| not_now("the contacted node is not running a replica of it"))?;
-        let (state, mut outcome) = (&self.context.state, timeout(READ_VIEW_TIMEOUT, &mut view).await);
+        let (state, mut outcome) = (&self.context().state, timeout(READ_VIEW_TIMEOUT, &mut view).await);
         let is_busy = || linearizable && state.health().keeps_up(state.node) && state.can_commit(shard);
         while outcome.is_err() && began.elapsed() < BUSY_VIEW_TIMEOUT && is_busy() {
             outcome = timeout(LEADER_POLL, &mut view).await;
@@ -355,11 +341,11 @@ impl ShardReader {
         match outcome {
             Ok(Ok(view)) => {
                 let view = view.map_err(ShardReadFailure::of)?;
-                let (node, view_took) = (Some(self.context.env.node), micros(began.elapsed()));
+                let (node, view_took) = (Some(self.context().env.node), micros(began.elapsed()));
                 Ok((view, ShardReadInfo { node, leads: linearizable, view: view_took, ..ShardReadInfo::default() }))
             }
             Ok(Err(_)) => Err(not_now("its replica was restarted")),
-            Err(_) if self.context.state.health().with(ClusterHealth::is_any_full) => Err(not_now(
+            Err(_) if self.context().state.health().with(ClusterHealth::is_any_full) => Err(not_now(
                 "its leader cannot confirm its leadership, and a node's disk is full; start any stopped node or free space",
             )),
             Err(_) => Err(not_now("its leader timed out confirming its leadership")),
@@ -377,9 +363,9 @@ impl ShardReader {
         let (shard, end, segments) = (view.shard, view.end.0, view.segments.clone());
         let fence = self.raise_fence(view.fence);
         let Some(deleted) = self.deletions(fence).await? else { return Ok(None) };
-        let mut tier = TierReader::new(&self.context.tier, shard);
+        let mut tier = TierReader::new(&self.context().tier, shard);
         let stop = StopScanOnDrop(Arc::default());
-        let running = Arc::new(self.context.metrics.of::<QueryMetrics>().track_scan());
+        let running = Arc::new(self.context().metrics.of::<QueryMetrics>().track_scan());
         let failed = |error| {
             self.report_corruption(shard, &error);
             ShardReadFailure::Failed { error, end }
@@ -388,8 +374,8 @@ impl ShardReader {
         let (request, held) = (Arc::clone(request), self.cost.reserve(0));
         // Reads by offset bypass the cache. Consecutive pages share blocks, so one pass over a shard would look like reuse.
         let by_offset = matches!(request.want, ShardOperation::Offsets(_));
-        let frames = (!by_offset).then(|| self.frames.for_query(QueryId(self.cost.id())));
-        let results = self.results.clone().filter(|_| self.options.cache);
+        let frames = (!by_offset).then(|| self.readers.frames.for_query(QueryId(self.cost.id())));
+        let results = self.readers.results.clone().filter(|_| self.options.cache);
         let (extent, result_bytes) = (self.options.extent.clone(), self.result_bytes);
         let options = ScanOptions { frames, results, extent, deleted, node: stats.node, result_bytes };
         let begin =
@@ -425,7 +411,7 @@ impl ShardReader {
                     let ShardQueryResult { mut partial, held } = *part;
                     partial.outcome.storage = StorageOutcome { fence, tier: tier.counts };
                     let is_range = self.options.range().is_some();
-                    self.context.metrics.of::<QueryMetrics>().scanned(hidden, is_range, partial.outcome.cache);
+                    self.context().metrics.of::<QueryMetrics>().scanned(hidden, is_range, partial.outcome.cache);
                     return Ok(Some(ShardQueryResult { partial: PartialResult { made: stats, ..partial }, held }));
                 }
                 ScanSliceOutcome::OutOfMemory => {
@@ -446,12 +432,12 @@ impl ShardReader {
     /// requests must not be much newer than the view, or one may have finished with files that the view still has.
     async fn deletions(&self, fence: RaftIndex) -> Result<Option<Arc<DeletionSet>>, ShardReadFailure> {
         if let Some(stale) = &self.stale {
-            let active = self.context.state.deletes().active().map_err(ShardReadFailure::NotNow)?;
+            let active = self.context().state.deletes().active().map_err(ShardReadFailure::NotNow)?;
             return Ok(Some(Arc::new(stale.deletions(&active.hidden))));
         }
-        let mut cluster = self.context.state.cluster().subscribe();
+        let mut cluster = self.context().state.cluster().subscribe();
         if cluster.borrow().applied() >= fence {
-            let active = self.context.state.deletes().active().map_err(ShardReadFailure::NotNow)?;
+            let active = self.context().state.deletes().active().map_err(ShardReadFailure::NotNow)?;
             return Ok(Some(Arc::clone(&active.hidden)));
         }
         let caught_up =
@@ -481,7 +467,7 @@ impl ShardReader {
         if let QueryError::Damaged { range: Some(range), .. } = error {
             // If the scrubber is not running, it checks every file soon after it starts.
             let _ =
-                scrubber_address(&self.context, shard).cast(ScrubberMessage::Check(SuspectFile::Segment(range.first)));
+                scrubber_address(self.context(), shard).cast(ScrubberMessage::Check(SuspectFile::Segment(range.first)));
         }
     }
 
@@ -493,7 +479,7 @@ impl ShardReader {
         stats: &mut ShardReadInfo,
         work: impl FnOnce(&TimeSlice, Instant) -> Result<T, QueryError> + Send + 'static,
     ) -> Result<T, QueryError> {
-        let (outcome, waited, worked) = run_in_slice(&self.context, slice, work).await.ok_or_else(|| {
+        let (outcome, waited, worked) = run_in_slice(self.context(), slice, work).await.ok_or_else(|| {
             let what = "the scan panicked; see the server log for details".to_owned();
             QueryError::Storage { shard, what }
         })?;
@@ -504,8 +490,8 @@ impl ShardReader {
 
     /// Returns true if the local replica is serving and has a leader and a working disk, so that it keeps up with its Raft group.
     pub(super) fn is_following(&self, shard: ShardId) -> bool {
-        let report = self.context.state.shards().status(shard);
-        self.context.state.health().keeps_up(self.context.env.node)
+        let report = self.context().state.shards().status(shard);
+        self.context().state.health().keeps_up(self.context().env.node)
             && report.is_some_and(|report| report.phase == ReplicaPhase::Serving && report.leader.is_some())
     }
 }

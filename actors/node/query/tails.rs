@@ -94,16 +94,16 @@ impl LiveTail {
         let cursors = position.clone();
         let reader = readers.reader(readers.scheduler().open(QueryOrigin::Tail));
         let (send, frames) = mpsc::channel(limits::TAIL_FRAMES_WAITING_MAX);
-        let (readers, TailRequest { scope, logs, .. }) = (readers.clone(), question);
+        let TailRequest { scope, logs, .. } = question;
         let mut count = readers.context().state.shards().count_changes();
         let mut followers = JoinSet::new();
         followers.spawn(async move {
             let (mut tailers, mut followed) = (JoinSet::new(), 0);
             while let Ok(total) = count.wait_for(|count| *count > followed).await.map(|count| *count) {
                 for shard in (followed..total).map(ShardId) {
-                    let (reader, readers, scope, logs) = (reader.clone(), readers.clone(), scope.clone(), logs.clone());
+                    let (reader, scope, logs) = (reader.clone(), scope.clone(), logs.clone());
                     let cursor = cursors.get(shard.0 as usize).copied().unwrap_or(0);
-                    tailers.spawn(ShardTailer { reader, readers, shard, scope, logs, cursor }.run(send.clone()));
+                    tailers.spawn(ShardTailer { reader, shard, scope, logs, cursor }.run(send.clone()));
                 }
                 followed = total;
             }
@@ -222,7 +222,6 @@ async fn history(
 /// Follows the new records of one shard for a live tail.
 struct ShardTailer {
     reader: ShardReader,
-    readers: ShardReaderFactory,
     shard: ShardId,
     scope: QueryScope,
     logs: LogExpr,
@@ -263,7 +262,7 @@ impl ShardTailer {
     async fn read(&mut self) -> Result<Option<ShardProgress>, QueryError> {
         let limit = limits::TAIL_RECORDS_PER_FRAME;
         let query = OffsetQuery { logs: Some(self.logs.clone()), from: Some(self.cursor), limit, since: None };
-        let request = Arc::new(self.readers.offset_request(&self.scope, query));
+        let request = Arc::new(self.reader.readers.offset_request(&self.scope, query));
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
         let asked = Instant::now();
         let part = if self.reader.is_following(self.shard) {

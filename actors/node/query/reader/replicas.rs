@@ -44,7 +44,7 @@ impl ShardReader {
         at_least: u64,
         deadline: Instant,
     ) -> Result<ShardQueryResult, ShardReadFailure> {
-        if node == self.context.env.node {
+        if node == self.context().env.node {
             self.read_applied(shard, request, at_least).await
         } else {
             self.read_remote(shard, node, request, PeerReadConsistency::Applied { at_least }, deadline).await
@@ -73,7 +73,7 @@ impl ShardReader {
         let mut failing_since: Option<Instant> = None;
         loop {
             let began = Instant::now();
-            let leader = self.context.state.shards().leader(shard);
+            let leader = self.context().state.shards().leader(shard);
             let refusal = match leader {
                 None => ShardReadFailure::NotNow("no leader is known".to_owned()),
                 Some(leader) => match self.attempt(shard, leader, request, past, deadline).await {
@@ -88,7 +88,7 @@ impl ShardReader {
                 (ShardReadFailure::Failed { error, .. }, _) => return Err(error),
                 (ShardReadFailure::NotNow(why), _) => {
                     // Near the deadline, the cause or a partial result is worth more than another attempt.
-                    let waits = self.context.state.can_commit(shard) && Instant::now() + BUSY_VIEW_TIMEOUT < deadline;
+                    let waits = self.context().state.can_commit(shard) && Instant::now() + BUSY_VIEW_TIMEOUT < deadline;
                     let patience = if waits { limits::SHARD_COMMAND_DEADLINE } else { limits::UNAVAILABLE_AFTER };
                     let long_work = began.elapsed() > patience.max(BUSY_VIEW_TIMEOUT + READ_VIEW_TIMEOUT);
                     let since = if long_work { Instant::now() } else { failing_since.unwrap_or(began) };
@@ -110,7 +110,7 @@ impl ShardReader {
         past: Option<u64>,
         deadline: Instant,
     ) -> Result<ShardQueryResult, ShardReadFailure> {
-        if leader == self.context.env.node {
+        if leader == self.context().env.node {
             return self.read_as_leader(shard, request, past).await;
         }
         let source = PeerReadConsistency::Leader { past };
@@ -122,7 +122,7 @@ impl ShardReader {
 
     /// Completes when a different node is known to lead the shard.
     async fn deposed(&self, shard: ShardId, leader: NodeId) {
-        let Some(status) = self.context.state.shards().watch(shard) else { return };
+        let Some(status) = self.context().state.shards().watch(shard) else { return };
         let moved = |report: &ReplicaStatus| report.leader.is_some_and(|now| now != leader);
         // Waiting cannot fail, because the sender of the shard's status channel outlives all subscribers.
         let _ = status.subscribe().wait_for(|status| moved(&status.report)).await;
@@ -141,7 +141,7 @@ impl ShardReader {
         if matches!(damage, QueryError::Damaged { .. }) {
             tracing::error!(name: "corrupt_segment_read", %shard, node = damaged_on.0, error = %damage, "stored records are corrupt, trying other replicas");
         }
-        let cluster = self.context.state.cluster().current();
+        let cluster = self.context().state.cluster().current();
         let nodes = cluster.shards().placement(shard).map(|placement| placement.replicas.keys().copied());
         let mut unreached = None;
         for node in nodes.into_iter().flatten().filter(|node| *node != damaged_on) {
@@ -192,12 +192,12 @@ impl ShardReader {
         deadline: Instant,
     ) -> Result<PartialResult, ShardReadFailure> {
         let remaining = deadline.saturating_duration_since(Instant::now());
-        let call = self.calls.fetch_add(1, Ordering::Relaxed);
-        let ticket = PeerReadId::new(self.context.env.boot, self.cost.id(), call);
+        let call = self.readers.calls.fetch_add(1, Ordering::Relaxed);
+        let ticket = PeerReadId::new(self.context().env.boot, self.cost.id(), call);
         let options = ReadOptions { fence: self.raise_fence(RaftIndex(0)), ..self.options.clone() };
         let body = PeerReadRequest::new(ticket, shard, source, remaining, request, options).encode();
-        let cancel_guard = CancelPeerReadOnDrop::new(&self.context.links, node, ticket);
-        let answer = self.context.links.call(node, RpcMethod::Scan, body, remaining).await;
+        let cancel_guard = CancelPeerReadOnDrop::new(&self.context().links, node, ticket);
+        let answer = self.context().links.call(node, RpcMethod::Scan, body, remaining).await;
         if !matches!(answer, Err(PeerRpcError::Timeout(_))) {
             cancel_guard.disarm();
         }
