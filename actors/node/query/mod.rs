@@ -32,10 +32,9 @@ mod time_slices;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
 use millpond_api::queries::QueryState;
 use millpond_core::access::{AUDIT_TENANT, TenantLimits};
-use millpond_core::id::{ClusterVersion, NodeId, ShardId};
+use millpond_core::id::{ClusterVersion, ShardId};
 use millpond_core::limits;
 use millpond_core::query::QueryError;
 use millpond_core::query::merge::ResultData;
@@ -53,9 +52,7 @@ pub use reply::{QueryReply, UnencodedQueryReply};
 pub use tails::{LiveTail, TailRequest};
 
 use crate::context::NodeContext;
-use crate::peers::links::RpcResponder;
 use crate::runtime::supervision::{ActorAddress, ChildSpec, RestartPolicy, SupervisorActor, SupervisorMessage};
-use peer::PeerReadServer;
 use querier::{GatheredResults, Querier, QuerierMessage, QueryJob};
 use quota::{TenantConcurrencyLimiter, TenantPermit};
 use reader::{ShardQueryResult, ShardReaderFactory};
@@ -156,7 +153,6 @@ pub struct QueryAdmission {
     readers: ShardReaderFactory,
     queriers: Arc<[ActorAddress<QuerierMessage>]>,
     tickets: Arc<AtomicU64>,
-    peers: PeerReadServer,
     /// The number of open live tails per tenant.
     tails: TenantConcurrencyLimiter,
     /// The number of running queries per tenant.
@@ -189,7 +185,6 @@ impl QueryAdmission {
             readers: ShardReaderFactory::new(context.clone(), workers),
             queriers: (0..limits::QUERIERS).map(register).collect(),
             tickets: Arc::default(),
-            peers: PeerReadServer::default(),
             tails: TenantConcurrencyLimiter::default(),
             quota: TenantConcurrencyLimiter::default(),
             running: RunningQueries::new(context.clone()),
@@ -360,17 +355,6 @@ impl QueryAdmission {
         let why =
             "this node has not joined the cluster or not caught up with it; retry, or use another node".to_owned();
         Err(QueryError::Unavailable { shard: ShardId::METADATA, why })
-    }
-
-    /// Serves a shard read for another node.
-    pub fn serve_peer(&self, from: NodeId, body: &[u8], answer: RpcResponder) {
-        self.peers.serve(&self.readers, from, body, answer);
-    }
-
-    /// Cancels a shard read for another node whose client has disconnected.
-    pub fn cancel_peer_read(&self, from: NodeId, body: &[u8], answer: RpcResponder) {
-        self.peers.cancel(from, body);
-        answer.send(Ok(Bytes::new()));
     }
 }
 

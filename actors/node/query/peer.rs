@@ -7,7 +7,7 @@
 //! The request's last field, `options`, is omitted if it is the default, which it always is before the cluster version `SCALING`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,9 +23,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::reader::{ShardQueryResult, ShardReadFailure, ShardReader, ShardReaderFactory};
-use super::time_slices::{QueryHandle, SharedQueryScheduler, WeakQueryHandle, track_buffer};
+use super::time_slices::{QueryHandle, WeakQueryHandle, track_buffer};
+use crate::peers::call::PeerCall;
 use crate::peers::links::{PeerLinks, RpcFault, RpcMethod, RpcResponder};
-use crate::runtime::supervision::spawn_for_request;
+use crate::runtime::supervision::{lock_unpoisoned, spawn_for_request};
 
 const VERSION: u8 = 2;
 /// The timeout for delivering a cancellation.
@@ -151,30 +152,23 @@ type QueryHandles = BTreeMap<(NodeId, BootId, u64), WeakQueryHandle>;
 /// Serves shard reads for other nodes. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct PeerReadServer {
+    readers: ShardReaderFactory,
     permits: Arc<Semaphore>,
     reads: Arc<Mutex<RunningPeerReads>>,
     handles: Arc<Mutex<QueryHandles>>,
 }
 
-impl Default for PeerReadServer {
-    fn default() -> Self {
-        Self {
-            permits: Arc::new(Semaphore::new(limits::PEER_SCANS_MAX)),
-            reads: Arc::default(),
-            handles: Arc::default(),
-        }
-    }
-}
-
 impl PeerReadServer {
-    fn reads(&self) -> MutexGuard<'_, RunningPeerReads> {
-        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn new(readers: ShardReaderFactory) -> Self {
+        let permits = Arc::new(Semaphore::new(limits::PEER_SCANS_MAX));
+        Self { readers, permits, reads: Arc::default(), handles: Arc::default() }
     }
 
     /// Returns the scheduler handle for a request. Concurrent reads of the same query share one handle.
-    fn query_handle(&self, scheduler: &SharedQueryScheduler, from: NodeId, ticket: PeerReadId) -> QueryHandle {
+    fn query_handle(&self, from: NodeId, ticket: PeerReadId) -> QueryHandle {
+        let scheduler = self.readers.scheduler();
         let Some((boot, query)) = ticket.query() else { return scheduler.open(QueryOrigin::Peer) };
-        let mut costs = self.handles.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut costs = lock_unpoisoned(&self.handles);
         costs.retain(|_, cost| cost.is_open());
         if let Some(cost) = costs.get(&(from, boot, query)).and_then(WeakQueryHandle::upgrade) {
             return cost;
@@ -185,7 +179,7 @@ impl PeerReadServer {
     }
 
     /// Serves a shard read for another node in a background task.
-    pub(super) fn serve(&self, readers: &ShardReaderFactory, from: NodeId, body: &[u8], answer: RpcResponder) {
+    pub(super) fn serve(&self, PeerCall { from, body, answer }: PeerCall) {
         let refuse = |answer: RpcResponder, refusal: &ShardReadFailure| {
             answer.send(Err(RpcFault::application(refusal.encode())))
         };
@@ -193,23 +187,23 @@ impl PeerReadServer {
             refuse(answer, &ShardReadFailure::NotNow("its node is serving too many reads for other nodes".to_owned()));
             return;
         };
-        let request = match PeerReadRequest::decode(body) {
+        let request = match PeerReadRequest::decode(&body) {
             Ok(request) => request,
             Err(error) => return refuse(answer, &failed(error)),
         };
         let read = (from, request.ticket);
         let (leave, cancelled) = oneshot::channel();
-        self.reads().insert(read, leave);
-        let cost = self.query_handle(readers.scheduler(), from, request.ticket);
-        let reader = readers.reader(cost).with_options(request.options.clone());
-        let peers = self.clone();
+        lock_unpoisoned(&self.reads).insert(read, leave);
+        let cost = self.query_handle(from, request.ticket);
+        let reader = self.readers.reader(cost).with_options(request.options.clone());
+        let reads = Arc::clone(&self.reads);
         spawn_for_request(async move {
             let outcome = tokio::select! {
                 biased;
                 outcome = self::read(&reader, &request) => Some(outcome),
                 _ = cancelled => None,
             };
-            peers.reads().remove(&read);
+            lock_unpoisoned(&reads).remove(&read);
             match outcome {
                 Some(Ok(bytes)) => answer.send(Ok(bytes)),
                 Some(Err(refusal)) => refuse(answer, &downgrade_error(refusal, request.shard)),
@@ -221,10 +215,11 @@ impl PeerReadServer {
     }
 
     /// Cancels a read for another node, if it is still running.
-    pub(super) fn cancel(&self, from: NodeId, body: &[u8]) {
-        if let Ok(ticket) = decoded::<PeerReadId>("read cancellation", body) {
-            drop(self.reads().remove(&(from, ticket)));
+    pub(super) fn cancel(&self, PeerCall { from, body, answer }: PeerCall) {
+        if let Ok(ticket) = decoded::<PeerReadId>("read cancellation", &body) {
+            drop(lock_unpoisoned(&self.reads).remove(&(from, ticket)));
         }
+        answer.send(Ok(Bytes::new()));
     }
 }
 
