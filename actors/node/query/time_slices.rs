@@ -225,14 +225,8 @@ impl QueryHandle {
             state.waiting.insert(ticket, sender);
             ticket
         });
-        let request = Instant::now();
-        let mut time_slice = TimeSlice {
-            cost: self.clone(),
-            ticket,
-            state: TimeSliceRequestState::Waiting,
-            requested_at: request,
-            began: request,
-        };
+        let mut time_slice =
+            TimeSlice { cost: self.clone(), ticket, state: TimeSliceRequestState::Waiting, began: Instant::now() };
         loop {
             match timeout(limits::QUERY_MEMORY_WAIT, &mut given).await {
                 Ok(stage) => {
@@ -292,20 +286,14 @@ pub(super) struct TimeSlice {
     cost: QueryHandle,
     ticket: SchedulerTicket,
     state: TimeSliceRequestState,
-    requested_at: Instant,
+    /// When work started, or until then when the slice was requested.
     began: Instant,
 }
 
 impl TimeSlice {
-    /// Returns when the slice was requested.
-    pub(super) fn requested_at(&self) -> Instant {
-        self.requested_at
-    }
-
-    /// Records and returns the time at which work starts.
-    pub(super) fn begin(&mut self) -> Instant {
-        self.began = Instant::now();
-        self.began
+    /// Records the time at which work starts. Returns the time of the request, and that time.
+    pub(super) fn begin(&mut self) -> (Instant, Instant) {
+        (std::mem::replace(&mut self.began, Instant::now()), self.began)
     }
 
     /// Returns true if another query is waiting.
