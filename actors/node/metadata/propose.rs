@@ -45,6 +45,11 @@ pub enum ProposeError {
 }
 
 impl ProposeError {
+    /// Returns true if another attempt may succeed, and is safe because the command is not in any Raft log.
+    fn allows_retry(&self) -> bool {
+        matches!(self, Self::NoLeader | Self::LeaderUnreachable { .. } | Self::Busy)
+    }
+
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::NoLeader | Self::LeaderUnreachable { .. } | Self::Busy | Self::Unknown => ErrorClass::Retry,
@@ -61,29 +66,19 @@ pub async fn propose_command(context: &NodeContext, command: ClusterCommand) -> 
     let payload: Bytes = command.encode().into();
     let deadline = Instant::now() + limits::METADATA_COMMAND_DEADLINE;
     loop {
-        let error = match attempt(context, &payload, deadline).await {
-            ProposeAttempt::Done(outcome) => return outcome,
-            ProposeAttempt::Retry(error) => error,
-        };
-        if Instant::now() + LEADER_POLL >= deadline {
-            return Err(error);
+        let outcome = attempt(context, &payload, deadline).await;
+        if !outcome.as_ref().is_err_and(ProposeError::allows_retry) || Instant::now() + LEADER_POLL >= deadline {
+            return outcome;
         }
         sleep(LEADER_POLL).await;
     }
 }
 
 /// The result of one attempt to propose a command.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum ProposeAttempt {
-    Done(Result<MetadataOutcome, ProposeError>),
-    /// The command is not in any Raft log, so a retry is safe.
-    Retry(ProposeError),
-}
+type ProposeAttempt = Result<MetadataOutcome, ProposeError>;
 
 async fn attempt(context: &NodeContext, payload: &Bytes, deadline: Instant) -> ProposeAttempt {
-    let Some(leader) = context.state.shards().leader(ShardId::METADATA) else {
-        return ProposeAttempt::Retry(ProposeError::NoLeader);
-    };
+    let leader = context.state.shards().leader(ShardId::METADATA).ok_or(ProposeError::NoLeader)?;
     if leader == context.env.node {
         return classify_outcome(propose_locally(context, ShardId::METADATA, payload.clone(), deadline).await);
     }
@@ -115,12 +110,10 @@ pub async fn propose_locally(
 
 fn classify_outcome(outcome: AppendOutcome) -> ProposeAttempt {
     match outcome {
-        AppendOutcome::Metadata(result) => ProposeAttempt::Done(Ok(result)),
-        AppendOutcome::NotLeader(_) => ProposeAttempt::Retry(ProposeError::NoLeader),
-        AppendOutcome::Busy => ProposeAttempt::Retry(ProposeError::Busy),
-        AppendOutcome::Unknown | AppendOutcome::Applied(_) | AppendOutcome::Controlled(_) => {
-            ProposeAttempt::Done(Err(ProposeError::Unknown))
-        }
+        AppendOutcome::Metadata(result) => Ok(result),
+        AppendOutcome::NotLeader(_) => Err(ProposeError::NoLeader),
+        AppendOutcome::Busy => Err(ProposeError::Busy),
+        AppendOutcome::Unknown | AppendOutcome::Applied(_) | AppendOutcome::Controlled(_) => Err(ProposeError::Unknown),
     }
 }
 
@@ -128,21 +121,19 @@ fn classify_call_error(node: NodeId, error: PeerRpcError) -> ProposeAttempt {
     match error {
         PeerRpcError::Fault { fault: RpcFault { code: RpcFaultCode::Application, detail }, .. } => {
             let why = String::from_utf8_lossy(&detail).into_owned();
-            ProposeAttempt::Done(Err(ProposeError::Rejected { node, why }))
+            Err(ProposeError::Rejected { node, why })
         }
         PeerRpcError::Fault { fault: RpcFault { code: RpcFaultCode::UnknownMethod, .. }, .. } => {
             let why = "it runs an older build that does not accept forwarded commands; send the command to it directly"
                 .to_owned();
-            ProposeAttempt::Done(Err(ProposeError::Rejected { node, why }))
+            Err(ProposeError::Rejected { node, why })
         }
-        error if error.is_certainly_unsent() => {
-            ProposeAttempt::Retry(ProposeError::LeaderUnreachable { node, why: error })
-        }
+        error if error.is_certainly_unsent() => Err(ProposeError::LeaderUnreachable { node, why: error }),
         PeerRpcError::Unreachable(_)
         | PeerRpcError::Overloaded(_)
         | PeerRpcError::TooLarge(_)
         | PeerRpcError::Timeout(_)
-        | PeerRpcError::Fault { .. } => ProposeAttempt::Done(Err(ProposeError::Unknown)),
+        | PeerRpcError::Fault { .. } => Err(ProposeError::Unknown),
     }
 }
 
@@ -198,8 +189,9 @@ mod tests {
     #[test]
     fn a_proposal_is_retried_only_if_it_is_in_no_raft_log() {
         let fault = |code| PeerRpcError::Fault { node: NODE, fault: RpcFault::of(code) };
-        let again = |attempt: &ProposeAttempt| matches!(attempt, ProposeAttempt::Retry(_));
-        let unknown = ProposeAttempt::Done(Err(ProposeError::Unknown));
+        let again = |attempt: &ProposeAttempt| attempt.as_ref().is_err_and(ProposeError::allows_retry);
+        let unknown: ProposeAttempt = Err(ProposeError::Unknown);
+        assert!(!again(&unknown));
         assert!(
             again(&classify_outcome(AppendOutcome::NotLeader(None))) && again(&classify_outcome(AppendOutcome::Busy))
         );
@@ -214,7 +206,8 @@ mod tests {
     fn the_error_includes_the_leaders_rejection_message() {
         let fault = RpcFault::application(Bytes::from_static(b"a command of version 3"));
         let attempt = classify_call_error(NODE, PeerRpcError::Fault { node: NODE, fault });
-        let ProposeAttempt::Done(Err(error)) = attempt else { panic!("{attempt:?}") };
+        let error = attempt.unwrap_err();
+        assert!(!error.allows_retry());
         assert_eq!(error.class(), ErrorClass::Refuse);
         assert!(error.to_string().ends_with("a command of version 3"), "{error}");
     }
