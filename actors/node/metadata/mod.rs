@@ -45,10 +45,9 @@ use self::confirm::ClusterStateFreshnessCheck;
 pub use self::handshake::{DecodedHello, FormationWaitReason, HandshakeState};
 pub use self::identity::{StoredDataDirGenerations, StoredIdentity};
 use self::identity::{record_formation, record_generations};
+use self::propose::propose_and_forget;
 pub use self::settings::settings;
 use crate::context::NodeContext;
-use crate::context::messages::ReplicaMessage;
-use crate::context::messages::append::AppendReply;
 use crate::context::registry::SharedRegistry;
 use crate::runtime::env::{ExitReason, ThreadPoolKind};
 use crate::runtime::supervision::{Actor, ActorError, SelfRef, SupervisedChildren};
@@ -380,8 +379,9 @@ impl MetadataSupervisor {
         }
         let FormationPhase::Formed(JoinRecord { formed, .. }) = &self.phase else { return };
         let node_state = &self.arguments.context.state;
-        let leads = node_state.shards().status(ShardId::METADATA).is_some_and(|status| status.role == RaftRole::Leader);
-        let Some(replica) = node_state.shards().replica(ShardId::METADATA).filter(|_| leads) else { return };
+        if node_state.shards().status(ShardId::METADATA).is_none_or(|status| status.role != RaftRole::Leader) {
+            return;
+        }
         let cluster = node_state.cluster().current();
         let mut commands = Vec::new();
         if cluster.id().is_none() {
@@ -398,11 +398,7 @@ impl MetadataSupervisor {
         if cluster.version() < self.initial_version {
             commands.push(ClusterCommand::RaiseLevel { level: self.initial_version });
         }
-        for command in commands {
-            // If the proposal is dropped, the next tick retries.
-            let (payload, reply) = (command.encode().into(), AppendReply::discard());
-            let _ = replica.cast(ReplicaMessage::Append { payload, reply });
-        }
+        propose_and_forget(&self.arguments.context, commands);
     }
 
     fn form_command(&self, formed: &FormationRecord) -> ClusterCommand {

@@ -108,6 +108,16 @@ pub async fn propose_locally(
     }
 }
 
+/// Proposes to this node's replica without waiting for the results. If a proposal is dropped, the caller's next tick retries. Duplicates
+/// are safe, because each command is validated when it is applied.
+pub(super) fn propose_and_forget(context: &NodeContext, commands: impl IntoIterator<Item = ClusterCommand>) {
+    let Some(replica) = context.state.shards().replica(ShardId::METADATA) else { return };
+    for command in commands {
+        let _ =
+            replica.cast(ReplicaMessage::Append { payload: command.encode().into(), reply: AppendReply::discard() });
+    }
+}
+
 fn classify_outcome(outcome: AppendOutcome) -> ProposeAttempt {
     match outcome {
         AppendOutcome::Metadata(result) => Ok(result),

@@ -26,9 +26,9 @@ use tokio::time::Instant;
 
 use self::plan::{MovePlan, MovePlanner, live_nodes};
 use self::report::NodeReport;
+use super::propose::propose_and_forget;
 use crate::context::NodeContext;
 use crate::context::messages::ReplicaMessage;
-use crate::context::messages::append::AppendReply;
 use crate::peers::links::{PeerState, RpcMethod, RpcResponder};
 use crate::runtime::supervision::{Actor, ActorError, ROOT, SelfRef};
 
@@ -143,14 +143,13 @@ impl ReplicaPlacer {
             return;
         }
         if cluster.shards().shards.is_empty() {
-            if let Some(command) = initial_placement_command(&self.context, &cluster) {
-                self.propose(&command);
-            }
+            propose_and_forget(&self.context, initial_placement_command(&self.context, &cluster));
             return;
         }
         self.update_liveness(&cluster);
         let rebalance = self.context.config().cluster.rebalance;
-        self.propose_all(
+        propose_and_forget(
+            &self.context,
             self.with_planner(&cluster, |facts| [facts.advance_commands(), facts.begin_commands(rebalance)].concat()),
         );
         self.open_added_shards(&cluster);
@@ -163,7 +162,7 @@ impl ReplicaPlacer {
         let cluster = self.context.state.cluster().current();
         if self.is_planner(&cluster) {
             self.reports.insert(node, (Instant::now(), report));
-            self.propose_all(self.with_planner(&cluster, |facts| facts.advance_commands()));
+            propose_and_forget(&self.context, self.with_planner(&cluster, |facts| facts.advance_commands()));
         }
     }
 
@@ -171,15 +170,7 @@ impl ReplicaPlacer {
         let stored =
             self.reports.iter().filter_map(|(node, (_, report))| Some((*node, report.stored_shards?))).collect();
         let led = self.reports.values().flat_map(|(_, report)| &report.led).map(|led| led.shard).collect();
-        if let Some(command) = cluster.open_shards_command(&stored, &led) {
-            self.propose(&command);
-        }
-    }
-
-    fn propose_all(&self, commands: Vec<ClusterCommand>) {
-        for command in commands {
-            self.propose(&command);
-        }
+        propose_and_forget(&self.context, cluster.open_shards_command(&stored, &led));
     }
 
     /// Returns whether the cluster is formed and this node leads the metadata group.
@@ -251,15 +242,6 @@ impl ReplicaPlacer {
         });
         let descriptions: Vec<String> = descriptions.collect();
         self.myself.detail("moves", if descriptions.is_empty() { "none".to_owned() } else { descriptions.join("; ") });
-    }
-
-    /// Proposes without waiting for the result. If the proposal is dropped, the next tick retries. Duplicates are safe, because each
-    /// command is validated when it is applied.
-    fn propose(&self, command: &ClusterCommand) {
-        if let Some(replica) = self.context.state.shards().replica(ShardId::METADATA) {
-            let (payload, reply) = (command.encode().into(), AppendReply::discard());
-            let _ = replica.cast(ReplicaMessage::Append { payload, reply });
-        }
     }
 }
 
