@@ -38,6 +38,7 @@ use millpond_core::consensus::RaftRole;
 use millpond_core::entry::GroupMembership;
 use millpond_core::id::{ClusterVersion, DataDirId, NodeId, ShardId};
 use millpond_core::limits;
+use millpond_core::storage::registry::NodeMetadataFile;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -219,7 +220,9 @@ impl MetadataSupervisor {
             }
             FormationDecision::Form(belonging) => {
                 self.phase = FormationPhase::Persisting;
-                self.persist_formation(belonging);
+                self.write(MetadataMessage::FormationPersisted, move |registry| {
+                    record_formation(registry, &belonging).map(|()| belonging)
+                });
             }
             FormationDecision::Resume(belonging) => {
                 if !matches!(self.phase, FormationPhase::Formed(_)) {
@@ -229,9 +232,9 @@ impl MetadataSupervisor {
             }
             FormationDecision::Quarantine(why) => {
                 self.phase = FormationPhase::Persisting;
-                let (why, registry) = (why.to_string(), self.arguments.registry.clone());
-                self.write(MetadataMessage::QuarantinePersisted, move || {
-                    let marked = registry.lock().mark_for_quarantine(&why);
+                let why = why.to_string();
+                self.write(MetadataMessage::QuarantinePersisted, move |registry| {
+                    let marked = registry.mark_for_quarantine(&why);
                     marked.map_err(|error| format!("{why}. Cannot record this in the registry: {error}"))?;
                     Ok(why)
                 });
@@ -294,20 +297,15 @@ impl MetadataSupervisor {
         }
     }
 
-    fn persist_formation(&self, belonging: JoinRecord) {
-        let registry = self.arguments.registry.clone();
-        self.write(MetadataMessage::FormationPersisted, move || {
-            record_formation(&mut registry.lock(), &belonging).map(|()| belonging)
-        });
-    }
-
     /// Writes to the node's local key-value file on a worker thread, and sends the result back to this actor.
     fn write<T: Send + 'static>(
         &self,
         message: fn(Result<T, ActorError>) -> MetadataMessage,
-        write: impl FnOnce() -> Result<T, ActorError> + Send + 'static,
+        write: impl FnOnce(&mut NodeMetadataFile) -> Result<T, ActorError> + Send + 'static,
     ) {
-        self.arguments.context.env.blocking.run(ThreadPoolKind::Control, self.myself.job(move || message(write())));
+        let registry = self.arguments.registry.clone();
+        let job = self.myself.job(move || message(write(&mut registry.lock())));
+        self.arguments.context.env.blocking.run(ThreadPoolKind::Control, job);
     }
 
     /// Periodically increments and persists the data directory's generation counter, which lets peers detect a restore from an older copy.
@@ -325,10 +323,9 @@ impl MetadataSupervisor {
             return;
         }
         self.storing = true;
-        let (generations, registry) = (generations.incremented(), self.arguments.registry.clone());
-        let replicas_as_of = self.arguments.context.replicas_as_of();
-        self.write(MetadataMessage::GenerationsPersisted, move || {
-            record_generations(&mut registry.lock(), generations, replicas_as_of)
+        let (generations, replicas_as_of) = (generations.incremented(), self.arguments.context.replicas_as_of());
+        self.write(MetadataMessage::GenerationsPersisted, move |registry| {
+            record_generations(registry, generations, replicas_as_of)
         });
     }
 
