@@ -21,7 +21,6 @@ use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio::task::JoinHandle;
 
 use super::TransportShared;
 use super::preamble::{
@@ -76,7 +75,7 @@ struct DialState {
     /// Whether a connection that this node opened to the peer is still in the ractor_cluster handshake.
     handshaking: bool,
     attempts: u32,
-    retry_timer: Option<JoinHandle<()>>,
+    retry_timer: Option<AbortOnDrop>,
 }
 
 /// The state of the connector. Lost on restart.
@@ -138,9 +137,7 @@ impl ConnectorActor {
     fn up(&mut self, node: NodeId) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         (peer.connected, peer.handshaking, peer.attempts) = (true, false, 0);
-        if let Some(again) = peer.retry_timer.take() {
-            again.abort();
-        }
+        peer.retry_timer = None;
     }
 
     fn down(&mut self, myself: &SelfRef<ConnectorMessage>, node: NodeId) {
@@ -162,9 +159,7 @@ impl ConnectorActor {
         if peer.connected || peer.trying {
             return;
         }
-        if let Some(again) = peer.retry_timer.take() {
-            again.abort();
-        }
+        peer.retry_timer = None;
         (peer.trying, peer.handshaking) = (true, false);
         let (shared, address) = (Arc::clone(&self.shared), peer.address.clone());
         myself.cast_when(async move {
@@ -220,9 +215,7 @@ impl ConnectorActor {
             let jitter = u32::try_from(random.next_u64() % 512).expect("below 512");
             full / 2 + full / 1_024 * jitter
         });
-        if let Some(before) = peer.retry_timer.replace(myself.cast_after(wait, ConnectorMessage::Retry(node))) {
-            before.abort();
-        }
+        peer.retry_timer = Some(AbortOnDrop(myself.cast_after(wait, ConnectorMessage::Retry(node))));
     }
 }
 
