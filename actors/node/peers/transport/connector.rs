@@ -316,22 +316,10 @@ async fn listen(listener: TcpListener, shared: Arc<TransportShared>, connector: 
     }
 }
 
-/// Performs the TLS handshake if the client starts one. Returns the stream as the inner `Err` if it is plaintext and TLS is required.
-async fn negotiate_tls(
-    tls: Option<&NodeTlsContext>,
-    stream: TcpStream,
-) -> Result<Result<MaybeTlsStream<TcpStream>, TcpStream>, DialError> {
-    stream.set_nodelay(true)?;
-    let Some(tls) = tls.filter(|tls| tls.node_mode() != TlsMode::Off) else {
-        return Ok(Ok(MaybeTlsStream::Plain(stream)));
-    };
+async fn starts_tls(stream: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     stream.peek(&mut first).await?;
-    if first[0] == tls::FIRST_BYTE {
-        let stream = tls.accept_node(stream).await.map_err(to_dial_error)?;
-        return Ok(Ok(stream));
-    }
-    Ok(if tls.node_mode() == TlsMode::Only { Err(stream) } else { Ok(MaybeTlsStream::Plain(stream)) })
+    Ok(first[0] == tls::FIRST_BYTE)
 }
 
 /// Reads and validates the first message of an incoming connection, which identifies the sender, then accepts the connection or responds
@@ -341,14 +329,17 @@ async fn handle_incoming(
     shared: &TransportShared,
     connector: &SelfRef<ConnectorMessage>,
 ) -> Result<(), DialError> {
-    let mut wire = match negotiate_tls(shared.config.tls.as_ref(), stream).await? {
-        Ok(wire) => wire,
-        Err(plain) => return reject(MaybeTlsStream::Plain(plain), ConnectionRejectReason::TlsRequired).await,
+    stream.set_nodelay(true)?;
+    let mut wire = match shared.config.tls.as_ref().filter(|tls| tls.node_mode() != TlsMode::Off) {
+        Some(tls) if starts_tls(&stream).await? => tls.accept_node(stream).await.map_err(to_dial_error)?,
+        Some(tls) if tls.node_mode() == TlsMode::Only => {
+            return reject(MaybeTlsStream::Plain(stream), ConnectionRejectReason::TlsRequired).await;
+        }
+        Some(_) | None => MaybeTlsStream::Plain(stream),
     };
     let mut bytes = [0; PREAMBLE_BYTES];
     wire.read_exact(&mut bytes).await?;
-    let validated = ConnectionPreamble::decode(&bytes).and_then(|preamble| validate_preamble(shared, preamble));
-    let preamble = match validated.and_then(|preamble| verify_certificate_name(shared, &wire, preamble)) {
+    let preamble = match ConnectionPreamble::decode(&bytes).and_then(|read| validate_preamble(shared, &wire, read)) {
         Ok(preamble) => preamble,
         Err(reason) => return reject(wire, reason).await,
     };
@@ -374,20 +365,6 @@ async fn reject(mut wire: MaybeTlsStream<TcpStream>, reason: ConnectionRejectRea
     let from = wire.stream().peer_addr().map_or_else(|_| String::new(), |from| from.to_string());
     tracing::warn!(from, reason = reason.local_message(), "rejected a connection from a node");
     Ok(())
-}
-
-/// Checks that the peer's certificate, if any, matches the node ID that the peer claims.
-fn verify_certificate_name(
-    shared: &TransportShared,
-    wire: &MaybeTlsStream<TcpStream>,
-    preamble: ConnectionPreamble,
-) -> Result<ConnectionPreamble, ConnectionRejectReason> {
-    let (Some(tls), Some(certificate)) = (&shared.config.tls, wire.certificate()) else { return Ok(preamble) };
-    if tls.is_certificate_of(certificate, preamble.from) {
-        Ok(preamble)
-    } else {
-        Err(ConnectionRejectReason::WrongCertificate)
-    }
 }
 
 /// Probes the process already connected as `node`. Returns it if it is alive, or `None` once the new connection may replace it.
@@ -418,8 +395,10 @@ async fn find_duplicate_process(shared: &TransportShared, node: NodeId) -> Optio
     }
 }
 
+/// Checks the preamble against this node, and the peer's certificate, if any, against the node ID that the peer claims.
 fn validate_preamble(
     shared: &TransportShared,
+    wire: &MaybeTlsStream<TcpStream>,
     preamble: ConnectionPreamble,
 ) -> Result<ConnectionPreamble, ConnectionRejectReason> {
     let config = &shared.config;
@@ -432,6 +411,13 @@ fn validate_preamble(
         Err(ConnectionRejectReason::UnknownNode)
     } else if lower != (preamble.purpose == ConnectionPurpose::Session) {
         Err(ConnectionRejectReason::WrongDirection)
+    } else if config
+        .tls
+        .as_ref()
+        .zip(wire.certificate())
+        .is_some_and(|(tls, shown)| !tls.is_certificate_of(shown, preamble.from))
+    {
+        Err(ConnectionRejectReason::WrongCertificate)
     } else {
         Ok(preamble)
     }
