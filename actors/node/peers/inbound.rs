@@ -61,22 +61,11 @@ impl PeerMethods {
 }
 
 /// Handles all messages that this node receives from other nodes.
-pub struct PeerHandler {
-    context: NodeContext,
-    metadata: ActorAddress<MetadataMessage>,
-    greeting: watch::Receiver<Arc<HandshakeState>>,
-    methods: PeerMethods,
-}
-
-impl PeerHandler {
-    pub fn new(
-        context: NodeContext,
-        metadata: ActorAddress<MetadataMessage>,
-        greeting: watch::Receiver<Arc<HandshakeState>>,
-        methods: PeerMethods,
-    ) -> Self {
-        Self { context, metadata, greeting, methods }
-    }
+pub(super) struct PeerHandler {
+    pub(super) context: NodeContext,
+    pub(super) metadata: ActorAddress<MetadataMessage>,
+    pub(super) greeting: watch::Receiver<Arc<HandshakeState>>,
+    pub(super) methods: PeerMethods,
 }
 
 impl PeerTrafficHandler for PeerHandler {

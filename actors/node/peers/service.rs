@@ -17,8 +17,9 @@ pub fn service(context: &NodeContext, transport: Option<Transport>, metadata: &M
     let (address, context, metadata) =
         (context.tree.register(SUPERVISOR, Some(ROOT)), context.clone(), metadata.clone());
     NodeService::new(SUPERVISOR).child_with_peer_methods(move |methods| {
+        let (greeting, metadata) = (metadata.greeting(), metadata.address.clone());
         let inbound: Arc<dyn PeerTrafficHandler> =
-            Arc::new(PeerHandler::new(context.clone(), metadata.address.clone(), metadata.greeting(), methods.clone()));
+            Arc::new(PeerHandler { context: context.clone(), metadata, greeting, methods: methods.clone() });
         ChildSpec::new::<LinksActor>(&address, RestartPolicy::VITAL, move || LinksArguments {
             links: context.links.clone(),
             env: context.env.clone(),

@@ -38,7 +38,6 @@ pub struct LinksActor {
     env: Env,
     inbound: Arc<dyn PeerTrafficHandler>,
     cluster: watch::Receiver<Arc<ClusterState>>,
-    myself: SelfRef<LinksMessage>,
     /// Whether the link to a removed node is being kept open briefly, so that the node learns of its removal. New peers are added only
     /// afterwards.
     in_grace_period: bool,
@@ -57,8 +56,8 @@ impl Actor for LinksActor {
         if let Some(config) = links.shared.config.get() {
             myself.cast_on_change(config.clone(), || LinksMessage::ClusterChanged);
         }
-        let (children, myself) = (SupervisedChildren::new(myself), myself.clone());
-        let mut state = Self { links, env, inbound, cluster, myself, in_grace_period: false, children };
+        let children = SupervisedChildren::new(myself);
+        let mut state = Self { links, env, inbound, cluster, in_grace_period: false, children };
         // A node may have been removed while this actor was restarting.
         state.update_peers();
         for spec in state.links.specs(&state.env, &state.inbound).into_iter().chain(transport) {
@@ -67,12 +66,12 @@ impl Actor for LinksActor {
         Ok(state)
     }
 
-    async fn handle(&mut self, _: &SelfRef<LinksMessage>, message: LinksMessage) -> Result<(), ActorError> {
+    async fn handle(&mut self, myself: &SelfRef<LinksMessage>, message: LinksMessage) -> Result<(), ActorError> {
         match message {
             LinksMessage::ClusterChanged if self.in_grace_period => {}
             LinksMessage::ClusterChanged if self.links.removes_a_peer(&self.cluster.borrow()) => {
                 self.in_grace_period = true;
-                drop(self.myself.cast_after(limits::REMOVED_PEER_GRACE, LinksMessage::GracePeriodElapsed));
+                drop(myself.cast_after(limits::REMOVED_PEER_GRACE, LinksMessage::GracePeriodElapsed));
             }
             LinksMessage::ClusterChanged | LinksMessage::GracePeriodElapsed => {
                 self.in_grace_period = false;

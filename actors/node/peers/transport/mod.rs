@@ -31,7 +31,6 @@ mod stream;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -82,6 +81,7 @@ struct PeerRoute {
 
 /// State shared by the three transport actors: the routes to peers and the current `sessions` actor. Written when a connection opens or
 /// closes.
+#[derive(Debug)]
 struct TransportShared {
     config: TransportConfig,
     links: PeerLinks,
@@ -89,12 +89,6 @@ struct TransportShared {
     sessions: RwLock<Option<ActorRef<NodeServerMessage>>>,
     /// The next session number. It identifies a session's remote actors, so it must stay unique across restarts of `sessions`.
     session_number: AtomicU64,
-}
-
-impl fmt::Debug for TransportShared {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shared").field("config", &self.config).finish_non_exhaustive()
-    }
 }
 
 impl TransportShared {
