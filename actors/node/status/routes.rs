@@ -115,11 +115,7 @@ async fn trees(state: &MonitoringState) -> Vec<NodeActorTree> {
     let nodes = (state.nodes)().into_iter().map(|(node, url)| async move {
         let is_here = node == state.config.borrow().node.id;
         let shown = if is_here { Ok(state.tree.report()) } else { (state.peer_tree)(node).await };
-        let (tree, error) = match shown {
-            Ok(tree) => (Some(tree), None),
-            Err(error) => (None, Some(error)),
-        };
-        NodeActorTree { node, url, tree, error }
+        NodeActorTree { node, url, error: shown.as_ref().err().cloned(), tree: shown.ok() }
     });
     join_all(nodes).await
 }
@@ -209,7 +205,7 @@ async fn config(state: Arc<MonitoringState>, _: Request) -> Response {
     ([(header::CONTENT_TYPE, "application/toml")], state.config.borrow().to_toml()).into_response()
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct BuildInfo<'a> {
     version: &'a str,
@@ -223,17 +219,7 @@ struct BuildInfo<'a> {
 /// Responds in the format that Grafana expects from Loki. A client that detects features by version must not mistake Millpond for an old
 /// Loki, so the version is Millpond's own and the other fields are empty.
 async fn build_info(state: Arc<MonitoringState>, _: Request) -> Response {
-    json(
-        StatusCode::OK,
-        &BuildInfo {
-            version: &state.build.version,
-            revision: "",
-            branch: "",
-            build_user: "",
-            build_date: "",
-            go_version: "",
-        },
-    )
+    json(StatusCode::OK, &BuildInfo { version: &state.build.version, ..BuildInfo::default() })
 }
 
 #[cfg(test)]

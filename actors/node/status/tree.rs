@@ -125,14 +125,8 @@ fn collect(actor: &ActorReport, detail: TreeDetail, before: [&str; 2], rows: &mu
     if !healthy.is_empty() {
         let others: Vec<ActorReport> = healthy.into_iter().cloned().collect();
         let mut line = row(&others[0], &format!("{rest}└─ "), summarize(&others));
-        line.cells = [
-            format!("{rest}└─ others"),
-            line.cells[1].clone(),
-            String::new(),
-            String::new(),
-            String::new(),
-            String::new(),
-        ];
+        line.cells[0] = format!("{rest}└─ others");
+        line.cells[2..].fill(String::new());
         rows.push(line);
     }
 }
