@@ -92,10 +92,6 @@ impl AuditHandle {
         Self { writer, env, node_state, waiting: Arc::default(), dropped }
     }
 
-    pub fn writer(&self) -> &ActorAddress<AuditMessage> {
-        &self.writer
-    }
-
     /// Records a refused request and the reason.
     pub fn refused(&self, request: AuditRequest, status: u16, why: &str) {
         self.record(AuditEvent { request, status, detail: redact(why) });

@@ -16,7 +16,7 @@ pub fn service(context: &NodeContext, audit: &AuditHandle, admission: &IngestAdm
     let node = context.config().node.name.to_string();
     let arguments = AuditWriterArguments { audit: audit.clone(), admission: admission.clone(), node };
     NodeService::new("audit").child(ChildSpec::new::<AuditWriter>(
-        audit.writer(),
+        &audit.writer,
         context.env.knobs.isolated,
         move || arguments.clone(),
     ))

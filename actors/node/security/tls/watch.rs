@@ -94,16 +94,11 @@ impl Actor for CertificateWatcher {
 
 impl CertificateWatcher {
     fn handle_reload(&mut self, outcome: Result<Option<usize>, TlsError>) {
-        let wrong = match outcome {
-            Ok(changed) => {
-                if let Some(connections_ended) = changed {
-                    tracing::info!(connections_ended, "reloaded the certificates");
-                    self.last_warning.clear();
-                }
-                None
-            }
-            Err(error) => Some(error.to_string()),
-        };
+        if let Ok(Some(connections_ended)) = outcome {
+            tracing::info!(connections_ended, "reloaded the certificates");
+            self.last_warning.clear();
+        }
+        let wrong = outcome.err().map(|error| error.to_string());
         if let Some(error) = wrong.as_ref().filter(|_| wrong != self.last_error) {
             tracing::warn!(error, "cannot reload the certificates; still using the previous ones");
         }
