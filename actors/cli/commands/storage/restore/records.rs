@@ -123,19 +123,17 @@ impl RestoreJob<'_> {
             }
             cursors.retain(|cursor| !cursor.segments.is_empty());
             cursors.sort_by_key(|cursor| cursor.segments[0].earliest);
-            let Some(until) = cursors.first().map(|oldest| oldest.segments[0].latest.max(oldest.segments[0].earliest))
-            else {
-                break;
-            };
+            let Some(oldest) = cursors.first().map(|cursor| cursor.segments[0]) else { break };
             // Retention drops whole segments, so one that mixed days would take newer records along with the oldest.
-            let next_day = until.div_euclid(nanos(limits::COMPACTION_WINDOW));
+            let day_of = |time: i64| time.div_euclid(nanos(limits::COMPACTION_WINDOW));
             let (sent, can_seal) = self.change(|state| (state.records, state.progress.origin.is_some()));
-            if next_day > day && sent > sealed && can_seal {
+            if day_of(oldest.earliest) != day && sent > sealed && can_seal {
                 self.target.step(RestoreStep::Seal).await?;
                 sealed = sent;
             }
-            day = day.max(next_day);
-            let overlapping = cursors.iter_mut().take_while(|cursor| cursor.segments[0].earliest <= until);
+            day = day_of(oldest.earliest);
+            let overlaps = |earliest| earliest <= oldest.latest.max(oldest.earliest) && day_of(earliest) == day;
+            let overlapping = cursors.iter_mut().take_while(|cursor| overlaps(cursor.segments[0].earliest));
             try_join_all(overlapping.take(limits::RESTORE_SHARDS_AT_ONCE).map(|cursor| self.advance(cursor))).await?;
         }
         let records =
