@@ -211,3 +211,26 @@ async fn a_data_directory_from_before_the_upgrade_changes_no_store_that_was_mark
     }
     old.run(&["backup", "run", "file:///proc/self/cwd/backup", "--node", &node]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renamed_copy_that_is_upgraded_before_its_original_takes_no_store_over() {
+    let mut world = prepare();
+    let (dir, node) = (world.dir.path().to_owned(), world.url(1));
+    let settings = fs::read_to_string(dir.join("cluster.toml")).unwrap();
+    fs::write(dir.join("cluster.toml"), settings.replacen("name = \"", "name = \"staging-", 1)).unwrap();
+    world.start_node(1).await;
+    world.run(&["upgrade", "finish", "--node", &node]).await;
+    let refused = world.run_failing(&["backup", "run", "file:///proc/self/cwd/backup", "--node", &node]).await;
+    assert!(refused.contains("it belongs to the cluster"), "{refused}");
+    wait_until("the status names the cause", WAIT_TIMEOUT, async || {
+        let status = world.run(&["status", "--node", &node]).await;
+        if status.contains("cwd/tier: it belongs to the cluster") { Ok(()) } else { Err(status) }
+    })
+    .await;
+    assert!(["tier/owners", "backup/owners"].iter().all(|markers| !dir.join(markers).exists()));
+
+    for store in ["file:///proc/self/cwd/tier", "file:///proc/self/cwd/backup"] {
+        world.run(&["store", "adopt", store, "--node", &node]).await;
+    }
+    world.run(&["backup", "run", "file:///proc/self/cwd/backup", "--node", &node]).await;
+}

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState, NotOwned, UndecodableObject, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{NodeId, ShardId};
@@ -268,6 +269,34 @@ pub async fn adopt(
     let is_covered =
         recorded_urls(&cluster)?.contains(url) && is_current_copy(context, url, store).await.unwrap_or(false);
     if is_covered { Ok(()) } else { mark(context, url, context.env.node, store).await }
+}
+
+/// Before the upgrade that brings claims, gives the stores to the cluster that the newest backup names, if that is not this one. An
+/// unmarked store would otherwise go to a renamed copy that is upgraded before its original.
+pub(crate) async fn reserve_for_original(context: &NodeContext) -> Result<(), OwnershipError> {
+    let (cluster, known) = (context.current_cluster().await?, all(context)?);
+    let newest = |location: &BackupLocation| {
+        let (url, id) = (location.url.clone(), cluster.id());
+        timeout(
+            BACKUP_HOLDERS_DEADLINE,
+            async move { open_store(context, url, false).await.ok()?.newest(id?).await.ok()? },
+        )
+    };
+    let newest = join_all(known.iter().map(newest)).await.into_iter().flatten().flatten().max_by_key(|it| it.began);
+    let Some(original) = newest.filter(|it| it.name != context.config().cluster.name.as_str()) else { return Ok(()) };
+    tracing::warn!(
+        name = original.name,
+        "the newest backup has another cluster name, so each store must be adopted or detached"
+    );
+    for writer in
+        known.iter().flat_map(|it| BackupLocation::of_members(&cluster, &it.url).into_iter().chain([it.clone()]))
+    {
+        writer.ownership(context).reserve_for(&original.name).await?;
+    }
+    if context.tier.recorded_url().is_some() {
+        Ownership::of_tier(context).reserve_for(&original.name).await?;
+    }
+    Ok(())
 }
 
 /// Records a store unless the cluster knows it.

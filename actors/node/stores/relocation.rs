@@ -186,7 +186,7 @@ impl StorageHandle {
         {
             return Err(Refused(format!(
                 "no cluster could attach the tiered records, because {url} is unreadable or does not describe them all. Set `tier.url` \
-                 back until it does, or pass --accept-data-loss"
+                 back until it does. In a copy of the cluster, or to give them up, pass --accept-data-loss, which changes nothing there"
             )));
         }
         // A leader would otherwise remove the objects of the bundles that are dropped.

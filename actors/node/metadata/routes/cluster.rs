@@ -21,8 +21,9 @@ use millpond_core::placement::{MoveReason, ProposedMove};
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use super::catalogue::{audited, formed_cluster};
+use super::catalogue::{audited, formed_cluster, unavailable};
 use super::nodes::upgrade_report;
+use crate::backup::locations;
 use crate::context::NodeContext;
 use crate::context::messages::append::MetadataOutcome;
 use crate::context::settled::Recorder;
@@ -232,7 +233,8 @@ async fn finish_upgrade(context: NodeContext, request: Request) -> Result<Respon
     // Afterwards, nothing shows that an older build has just run.
     if !has_records {
         let record = record_settings(&context, |settings| settings.limits_change(Recorder::Follower));
-        record.await.map_err(|error| RequestError::new(StatusCode::SERVICE_UNAVAILABLE, error))?;
+        record.await.map_err(unavailable)?;
+        locations::reserve_for_original(&context).await.map_err(unavailable)?;
     }
     let response = forward_command(&context, ClusterCommand::RaiseLevel { level: upgrade.newest }, &[]).await?;
     // The first settings that are recorded do not wait, so they must be those from before a reload that follows.
