@@ -48,14 +48,14 @@ impl DeleteSaver {
     /// Updates every store, unless that was done recently and nothing has changed since.
     pub async fn save_if_due(&mut self, context: &NodeContext) -> Result<(), String> {
         let is_recent = |last: &Attempt| last.ended.elapsed() < limits::BACKUP_DELETES_INTERVAL;
-        let saved = match &self.last {
+        match &self.last {
             Some(last) if last.outcome.is_ok() && last.versions == versions(context) && is_recent(last) => Ok(()),
             Some(_) | None => self.save(context).await,
-        };
-        saved.and(self.share_if_due(context).await)
+        }
     }
 
-    async fn share_if_due(&mut self, context: &NodeContext) -> Result<(), String> {
+    /// Passes inherited requests on to the stores that lack them. Until that is due again, it repeats the last outcome.
+    pub async fn share_if_due(&mut self, context: &NodeContext) -> Result<(), String> {
         let (versions, began) = (versions(context), Instant::now());
         if let Some((_, _, outcome)) = self.shared.as_ref().filter(|(at, due, _)| *at == versions && began < *due) {
             return outcome.clone();
@@ -220,8 +220,7 @@ async fn partition_needed(
 /// Copies the ancestors' requests to the stores that were down when their cluster was lost. Only final ones are copied, because a store
 /// that lacks another may have got its cancellation.
 async fn share_inherited(context: &NodeContext) -> Result<(), String> {
-    let mut known = locations::all(context).map_err(|error| error.to_string())?;
-    known.retain(|location| location.other_writer(context).is_none());
+    let known = locations::all(context).map_err(|error| error.to_string())?;
     let has_inherited =
         inherited_delete_ids(context.state.cluster().current().catalogue()).is_ok_and(|ids| !ids.is_empty());
     if !has_inherited || known.len() < 2 || check_adopted(context).is_err() {
@@ -235,24 +234,28 @@ async fn share_inherited(context: &NodeContext) -> Result<(), String> {
     let stores = join_all(known.iter().cloned().map(|location| in_time(read(location)))).await;
     let finals = stores.iter().flatten().flat_map(|(saved, _)| saved).filter(|saved| saved.is_final);
     let finals: &BTreeMap<_, _> = &finals.map(|saved| (saved.id.clone(), saved.clone())).collect();
-    let complete = |(BackupLocation { url, .. }, read): (_, Result<(Vec<SavedDelete>, BackupStore), String>)| async move {
-        let failed = |why| {
-            format!(
-                "the backup store {url} may lack delete requests from before the restore or recovery: {why}. If it is gone for good or \
-                 this is a trial restore, run `millpond store detach {url}`"
-            )
-        };
-        let (saved, store) = read.map_err(failed)?;
+    let complete = |read: Result<(Vec<SavedDelete>, BackupStore), String>| async move {
+        let (saved, store) = read?;
         let lacking = finals.values().filter(|other| saved.iter().all(|own| own.id != other.id)).cloned().collect();
-        let save = async {
+        in_time(async {
             for needed in partition_needed(&store, lacking).await?.0 {
                 store.save_delete(&needed).await?;
             }
             Ok(())
-        };
-        in_time(save).await.map_err(failed)
+        })
+        .await
     };
-    join_all(known.into_iter().zip(stores).filter(|_| !finals.is_empty()).map(complete)).await.into_iter().collect()
+    let outcomes = join_all(stores.into_iter().filter(|_| !finals.is_empty()).map(complete)).await;
+    // Another node's directory need not be shared.
+    let mut outcomes = known.iter().zip(outcomes).filter(|(location, _)| location.other_writer(context).is_none());
+    outcomes.try_for_each(|(BackupLocation { url, .. }, outcome)| {
+        outcome.map_err(|why| {
+            format!(
+                "the backup store {url} may lack delete requests from before the restore or recovery: {why}. If it is gone for good or \
+                 this is a trial restore, run `millpond store detach {url}`"
+            )
+        })
+    })
 }
 
 async fn in_time<T>(work: impl Future<Output = Result<T, BackupRunError>>) -> Result<T, String> {

@@ -35,6 +35,8 @@ pub(crate) struct Progress {
     pub(crate) uploads: BTreeMap<ShardId, Vec<String>>,
     /// The reason why this node, as the metadata leader, cannot advance delete requests.
     pub(crate) coordinator_error: Option<String>,
+    /// The reason why it cannot pass inherited requests on to a backup store.
+    pub(crate) sharing_error: Option<String>,
     /// The version of the delete requests that this node has published to the tier.
     pub(crate) described: RaftIndex,
     /// The purging requests whose queries it has removed from there.

@@ -40,6 +40,6 @@ impl StorageHandle {
             let requests = cluster.catalogue().all::<DeleteRequest>().map_err(|error| error.to_string())?;
             overdue = requests.iter().filter(|request| request.value.is_overdue(now)).count();
         }
-        Ok(PendingDeletesReport { pending: active.open, overdue, error: None })
+        Ok(PendingDeletesReport { pending: active.open, overdue, error: self.progress.lock().sharing_error.clone() })
     }
 }

@@ -320,7 +320,7 @@ async fn a_restored_cluster_passes_a_delete_on_to_a_store_that_was_down_unless_i
             containing(&source.path("other"), &format!("\"is_final\":{is_final}")).pop().ok_or_else(String::new)
         })
         .await;
-        source.world = TestCluster::start(1, "").await;
+        source.world = TestCluster::start(2, "").await;
         let output = source
             .world
             .command(&["restore", "--from", &url(&source.path("other")), "--to", &source.world.url(1)])
@@ -328,7 +328,17 @@ async fn a_restored_cluster_passes_a_delete_on_to_a_store_that_was_down_unless_i
         let warns = format!("{output:?}").contains(&format!("repeat them in this one: {request}"));
         assert!(output.status.success() && warns != is_final, "{output:?}");
         if is_final {
-            source.wait_for_status("may lack delete requests").await;
+            wait_until("the leader's status names the store", WAIT_TIMEOUT, async || {
+                let both = [source.world.get(1, "/api/v1/status").await, source.world.get(2, "/api/v1/status").await];
+                both.iter()
+                    .any(|it| it.text().contains("may lack delete requests"))
+                    .then_some(())
+                    .ok_or_else(String::new)
+            })
+            .await;
+            // One of them is not the leader.
+            source.back_up(1, "other").await;
+            source.back_up(2, "other").await;
         }
         fs::rename(source.path("away"), source.path("backups")).unwrap();
         source.wait_for_saved_requests(is_final.into()).await;
@@ -338,10 +348,17 @@ async fn a_restored_cluster_passes_a_delete_on_to_a_store_that_was_down_unless_i
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_does_not_put_the_records_of_two_days_in_one_segment() {
-    let mut target = TestCluster::prepare_single(1);
-    let (source, ()) = tokio::join!(Source::start(1, "1h"), target.start_all());
-    source.back_up(1, "backups").await;
+    let dir = tempfile::tempdir().unwrap();
+    let (mut source, mut target) =
+        (Source { world: TestCluster::prepare_single(1), dir }, TestCluster::prepare_single(1));
+    tokio::join!(source.world.start_all(), target.start_all());
+    // The first segment also has a current record, as in a backfill beside a live sender.
+    source.world.store(1, r#"{app="live"}"#, &["line".to_owned()]).await;
+    for days_ago in [20, 10, 0] {
+        source.store(days_ago).await;
+        source.back_up(1, "backups").await;
+    }
     run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &target.url(1)], &[]).await;
-    let first_day = format!("{:020}-{:020}.blocks", 0, 2 * EACH - 1);
-    assert_eq!(files(&target.cluster.nodes[0].data.join("shards"), &first_day).len(), 1);
+    let second_day = format!("{:020}-{:020}.blocks", 2 * EACH + 1, 4 * EACH);
+    assert_eq!(files(&target.cluster.nodes[0].data.join("shards"), &second_day).len(), 1);
 }
