@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::time::Instant;
 
@@ -15,6 +15,7 @@ use crate::ring::{Ring, Rotation};
 
 #[derive(Debug)]
 pub(crate) struct Keys {
+    backend: Arc<Backend>,
     file: Option<PathBuf>,
     known: Mutex<KnownKeys>,
     /// Held while the ring is read, so that concurrent requests share the result.
@@ -37,8 +38,8 @@ impl KnownKeys {
 }
 
 impl Keys {
-    pub(crate) fn new(file: Option<PathBuf>) -> Self {
-        Self { file, known: Mutex::default(), loading: tokio::sync::Mutex::default() }
+    pub(crate) fn new(backend: Arc<Backend>, file: Option<PathBuf>) -> Self {
+        Self { backend, file, known: Mutex::default(), loading: tokio::sync::Mutex::default() }
     }
 
     pub(crate) fn has_file(&self) -> bool {
@@ -46,58 +47,59 @@ impl Keys {
     }
 
     /// Fails if there is no key file and the store is encrypted. Success is remembered, because reads recognize later ciphertext.
-    pub(crate) async fn allow_read(&self, backend: &Backend) -> Result<(), StoreError> {
+    pub(crate) async fn allow_read(&self) -> Result<(), StoreError> {
         if self.has_file() {
             return Ok(());
         }
         let known = |keys: &KnownKeys| keys.checked.as_ref().map(|_| ());
-        self.known_or_load(known, async { self.load_current(backend, false).await.map(drop) }).await
+        self.known_or_load(known, async { self.load_current(false).await.map(drop) }).await
     }
 
     /// Returns the current data key, or `None` if the store is not encrypted.
-    pub(crate) async fn current(&self, backend: &Backend) -> Result<Option<SecretKey>, StoreError> {
-        self.known_or_load(KnownKeys::recent, self.load_current(backend, false)).await
+    pub(crate) async fn current(&self) -> Result<Option<SecretKey>, StoreError> {
+        self.known_or_load(KnownKeys::recent, self.load_current(false)).await
     }
 
     /// Returns the key for a new object, or `None` if it is to be plaintext. Creates the ring if there is a key file.
-    pub(crate) async fn for_write(&self, backend: &Backend) -> Result<Option<SecretKey>, StoreError> {
+    pub(crate) async fn for_write(&self) -> Result<Option<SecretKey>, StoreError> {
         let known = |keys: &KnownKeys| keys.recent().filter(|key| key.is_some() == self.has_file());
-        self.known_or_load(known, self.load_current(backend, self.has_file())).await
+        self.known_or_load(known, self.load_current(self.has_file())).await
     }
 
     /// Returns the data key that an object's header names.
-    pub(crate) async fn by_id(&self, backend: &Backend, id: KeyId) -> Result<SecretKey, StoreError> {
+    pub(crate) async fn by_id(&self, id: KeyId) -> Result<SecretKey, StoreError> {
         let known = |keys: &KnownKeys| keys.unwrapped.get(&id).cloned();
         let load = with_relisting(|| async {
-            self.unwrap(backend, &backend.unless_down(Ring::list(backend)).await?, id).await
+            self.unwrap(&self.backend.unless_down(Ring::list(&self.backend)).await?, id).await
         });
         self.known_or_load(known, load).await
     }
 
-    pub(crate) async fn check(&self, backend: &Backend) -> Result<Vec<MasterKeyName>, StoreError> {
-        let ring = Ring::list(backend).await?;
+    pub(crate) async fn check(&self) -> Result<Vec<MasterKeyName>, StoreError> {
+        let ring = Ring::list(&self.backend).await?;
         if ring.current().is_some() {
-            let file = self.read_file(backend).await?;
+            let file = self.read_file().await?;
             if let Some(id) = ring.locked_key(&file) {
-                ring.unwrap(backend, &file, id).await?;
+                ring.unwrap(&self.backend, &file, id).await?;
             }
         }
         Ok(ring.master_keys().into_keys().collect())
     }
 
-    pub(crate) async fn rotate(&self, backend: &Backend) -> Result<Rotation, StoreError> {
-        let file = self.read_file(backend).await?;
-        let rotation = with_relisting(|| async { Ring::list(backend).await?.rotate(backend, &file).await }).await;
+    pub(crate) async fn rotate(&self) -> Result<Rotation, StoreError> {
+        let file = self.read_file().await?;
+        let rotation =
+            with_relisting(|| async { Ring::list(&self.backend).await?.rotate(&self.backend, &file).await }).await;
         self.known().checked = None;
         rotation
     }
 
     /// Records that the store has turned out to be encrypted, and returns the error for a process without a key file.
-    pub(crate) fn no_key_file(&self, backend: &Backend) -> StoreError {
+    pub(crate) fn no_key_file(&self) -> StoreError {
         self.known().checked = None;
         StoreError::key(format!(
             "{} is encrypted and no key file is set: set `key_file` in the node's [encryption] section, or pass --key-file",
-            backend.url
+            self.backend.url
         ))
     }
 
@@ -135,22 +137,22 @@ impl Keys {
         })
     }
 
-    async fn load_current(&self, backend: &Backend, create: bool) -> Result<Option<SecretKey>, StoreError> {
+    async fn load_current(&self, create: bool) -> Result<Option<SecretKey>, StoreError> {
         let key = with_relisting(|| async {
-            let mut ring = backend.unless_down(Ring::list(backend)).await?;
+            let mut ring = self.backend.unless_down(Ring::list(&self.backend)).await?;
             if ring.current().is_none() && !self.known().unwrapped.is_empty() {
-                let url = &backend.url;
+                let url = &self.backend.url;
                 return Err(StoreError::key(format!(
                     "{url} no longer has its key ring; mount the right store, or restore keyring/"
                 )));
             }
             if create && ring.current().is_none() {
-                Ring::create(backend, &self.read_file(backend).await?).await?;
-                ring = Ring::list(backend).await?;
+                Ring::create(&self.backend, &self.read_file().await?).await?;
+                ring = Ring::list(&self.backend).await?;
             }
             match ring.current() {
-                Some(id) => self.unwrap(backend, &ring, id).await.map(Some),
-                None if create => Err(backend.unavailable("list", "the key ring", &"the new key does not appear")),
+                Some(id) => self.unwrap(&ring, id).await.map(Some),
+                None if create => Err(self.backend.unavailable("list", "the key ring", &"the new key does not appear")),
                 None => Ok(None),
             }
         });
@@ -159,11 +161,11 @@ impl Keys {
         Ok(key)
     }
 
-    async fn unwrap(&self, backend: &Backend, ring: &Ring, id: KeyId) -> Result<SecretKey, StoreError> {
+    async fn unwrap(&self, ring: &Ring, id: KeyId) -> Result<SecretKey, StoreError> {
         if let Some(key) = self.known().unwrapped.get(&id) {
             return Ok(key.clone());
         }
-        let key = ring.unwrap(backend, &self.read_file(backend).await?, id).await?;
+        let key = ring.unwrap(&self.backend, &self.read_file().await?, id).await?;
         let mut keys = self.known();
         if keys.unwrapped.len() >= limits::DATA_KEYS_MAX {
             keys.unwrapped.pop_first();
@@ -172,8 +174,8 @@ impl Keys {
         Ok(key)
     }
 
-    async fn read_file(&self, backend: &Backend) -> Result<KeyFile, StoreError> {
-        let path = self.file.clone().ok_or_else(|| self.no_key_file(backend))?;
+    async fn read_file(&self) -> Result<KeyFile, StoreError> {
+        let path = self.file.clone().ok_or_else(|| self.no_key_file())?;
         blocking(move || KeyFile::read(&path)).await
     }
 

@@ -27,9 +27,9 @@ impl Store {
             return Ok(Bytes::new());
         }
         if range.end > PLAINTEXT_BYTES_MAX {
-            return Err(self.backend().damaged(name, Damage::Truncated));
+            return Err(self.backend.damaged(name, Damage::Truncated));
         }
-        if !self.keys().has_file() {
+        if !self.keys.has_file() {
             let fetched = self.fetch(name, Some(range.clone())).await?;
             return self.decode_range(name, Encoding::Plaintext, &range, range.start, fetched.body).await;
         }
@@ -41,7 +41,7 @@ impl Store {
                 return Ok(bytes);
             }
         }
-        Err(self.backend().unavailable("read", name, &"it keeps changing"))
+        Err(self.backend.unavailable("read", name, &"it keeps changing"))
     }
 
     pub(crate) async fn decode(&self, name: &str, mut object: Body) -> Result<Bytes, StoreError> {
@@ -49,7 +49,7 @@ impl Store {
             return Ok(object.take(object.len()));
         };
         let plaintext = run_cipher(object.len(), move || cipher.decrypt_all(object)).await;
-        plaintext.map_err(|damage| self.backend().damaged(name, damage))
+        plaintext.map_err(|damage| self.backend.damaged(name, damage))
     }
 
     /// Returns `None` if the header is not cached or may be out of date, because another node can replace the object.
@@ -107,28 +107,27 @@ impl Store {
             let length = size(range.end - range.start);
             if body.len() < length { Err(Damage::Truncated) } else { Ok(body.take(length)) }
         };
-        plaintext.map_err(|damage| self.backend().damaged(name, damage))
+        plaintext.map_err(|damage| self.backend.damaged(name, damage))
     }
 
     async fn fetch(&self, name: &str, range: Option<Range<u64>>) -> Result<Fetched, StoreError> {
-        let (backend, keys) = (self.backend(), self.keys());
-        keys.allow_read(backend).await?;
-        let fetched = backend.read(name, range).await?;
-        if fetched.is_marked_encrypted && !keys.has_file() { Err(keys.no_key_file(backend)) } else { Ok(fetched) }
+        self.keys.allow_read().await?;
+        let fetched = self.backend.read(name, range).await?;
+        if fetched.is_marked_encrypted && !self.keys.has_file() { Err(self.keys.no_key_file()) } else { Ok(fetched) }
     }
 
     fn encoding(&self, name: &str, start: &Body) -> Result<Encoding, StoreError> {
-        Encoding::of(&start.peek(HEADER_BYTES)).map_err(|damage| self.backend().damaged(name, damage))
+        Encoding::of(&start.peek(HEADER_BYTES)).map_err(|damage| self.backend.damaged(name, damage))
     }
 
     /// Returns `None` for a plaintext object.
     async fn cipher(&self, name: &str, encoding: Encoding) -> Result<Option<ObjectCipher>, StoreError> {
-        let backend = self.backend();
+        let backend = &self.backend;
         match encoding {
             Encoding::Plaintext => Ok(None),
-            Encoding::Encrypted(_) if !self.keys().has_file() => Err(self.keys().no_key_file(backend)),
+            Encoding::Encrypted(_) if !self.keys.has_file() => Err(self.keys.no_key_file()),
             Encoding::Encrypted(header) => {
-                let key = self.keys().by_id(backend, header.key).await?;
+                let key = self.keys.by_id(header.key).await?;
                 ObjectCipher::for_header(&key, &header, name).map(Some).map_err(|damage| backend.damaged(name, damage))
             }
             Encoding::Newer(version) => {

@@ -24,12 +24,10 @@ use crate::ring::{RING_DIR, Ring, Rotation};
 ///
 /// Object names are relative to the store's URL, and may contain `/`. Names below `keyring/` are reserved.
 #[derive(Clone)]
-pub struct Store(Arc<SharedState>);
-
-struct SharedState {
-    backend: Backend,
-    keys: Keys,
-    headers: Mutex<HeaderCache>,
+pub struct Store {
+    pub(crate) backend: Arc<Backend>,
+    pub(crate) keys: Arc<Keys>,
+    headers: Arc<Mutex<HeaderCache>>,
 }
 
 impl Store {
@@ -45,17 +43,18 @@ impl Store {
         options: StoreOptions,
         variables: &[(String, String)],
     ) -> Result<Self, StoreError> {
-        let backend = Backend::open(url, &options, variables)?;
-        Ok(Self(Arc::new(SharedState { backend, keys: Keys::new(options.key_file), headers: Mutex::default() })))
+        let backend = Arc::new(Backend::open(url, &options, variables)?);
+        let keys = Arc::new(Keys::new(Arc::clone(&backend), options.key_file));
+        Ok(Self { backend, keys, headers: Arc::default() })
     }
 
     pub fn url(&self) -> &str {
-        &self.backend().url
+        &self.backend.url
     }
 
     /// Returns the number of requests sent so far, including retries and those for headers, keys and credentials.
     pub fn requests(&self) -> u64 {
-        self.backend().requests()
+        self.backend.requests()
     }
 
     /// Returns true if a complete object with that much plaintext, encrypted or not, has this size in the store.
@@ -71,7 +70,7 @@ impl Store {
     /// Like [`Store::put`], but a store that is not encrypted stays so, even if there is a key file.
     pub async fn put_without_enabling_encryption(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
         self.before_change(name)?;
-        self.put_with(self.keys().current(self.backend()).await?, name, bytes).await
+        self.put_with(self.keys.current().await?, name, bytes).await
     }
 
     /// If new objects are encrypted, writes a fixed text in plaintext, for readers that know nothing of encryption.
@@ -84,24 +83,24 @@ impl Store {
             Some(key) => {
                 let context = name.to_owned();
                 let stored = run_cipher(bytes.len(), move || encrypt(&key, &context, &bytes)).await;
-                self.backend().write(name, stored, true).await
+                self.backend.write(name, stored, true).await
             }
             None if bytes.starts_with(MAGIC) => Err(self.refusal(name, "it would be mistaken for an encrypted object")),
-            None => self.backend().write(name, bytes, false).await,
+            None => self.backend.write(name, bytes, false).await,
         }
     }
 
     /// Deletes an object. Succeeds if it does not exist. In an encrypted store this needs the key, like a write.
     pub async fn delete(&self, name: &str) -> Result<(), StoreError> {
         self.before_change(name)?;
-        self.keys().current(self.backend()).await?;
-        self.backend().delete(name).await
+        self.keys.current().await?;
+        self.backend.delete(name).await
     }
 
     /// Returns the size and time of one object.
     pub async fn head(&self, name: &str) -> Result<ListedObject, StoreError> {
-        self.keys().allow_read(self.backend()).await?;
-        self.backend().head(name).await
+        self.keys.allow_read().await?;
+        self.backend.head(name).await
     }
 
     /// Lists the objects below a directory at any depth, sorted by name. The key ring is left out.
@@ -113,15 +112,15 @@ impl Store {
 
     /// Lists the files that running or killed writes have left in a directory store. [`Store::delete`] removes them.
     pub async fn list_unfinished(&self, dir: &str) -> Result<Vec<ListedObject>, StoreError> {
-        self.backend().list_unfinished(dir).await
+        self.backend.list_unfinished(dir).await
     }
 
     /// Like [`Store::list`], but in no particular order and with bounded memory.
     pub fn list_stream<'a>(&'a self, dir: &'a str) -> BoxStream<'a, Result<ListedObject, StoreError>> {
         let listing = async move {
-            self.keys().allow_read(self.backend()).await?;
+            self.keys.allow_read().await?;
             let is_visible = move |object: &ListedObject| ready(!is_reserved(&format!("{dir}/{}", object.name)));
-            Ok(self.backend().list(dir).try_filter(is_visible))
+            Ok(self.backend.list(dir).try_filter(is_visible))
         };
         stream::once(listing).try_flatten().boxed()
     }
@@ -129,23 +128,23 @@ impl Store {
     /// Returns the master keys that the store uses, each with the number of data keys that it wraps. This needs no key file. The result is
     /// empty if the store is not encrypted.
     pub async fn master_keys(&self) -> Result<BTreeMap<MasterKeyName, usize>, StoreError> {
-        Ok(Ring::list(self.backend()).await?.master_keys())
+        Ok(Ring::list(&self.backend).await?.master_keys())
     }
 
     /// Returns the master keys that the store uses, and fails if the key file lacks one. Remembered keys would hide that until a restart.
     pub async fn check_keys(&self) -> Result<Vec<MasterKeyName>, StoreError> {
-        self.keys().check(self.backend()).await
+        self.keys.check().await
     }
 
     /// Wraps all data keys with the newest master key, and adds a data key for new objects. No data is rewritten. It is safe to repeat
     /// this after a failure, and to run it while nodes use the store.
     pub async fn rotate(&self) -> Result<Rotation, StoreError> {
-        self.keys().rotate(self.backend()).await
+        self.keys.rotate().await
     }
 
     pub(crate) async fn key_for_write(&self, name: &str) -> Result<Option<SecretKey>, StoreError> {
         self.before_change(name)?;
-        self.keys().for_write(self.backend()).await
+        self.keys.for_write().await
     }
 
     fn before_change(&self, name: &str) -> Result<(), StoreError> {
@@ -160,16 +159,8 @@ impl Store {
         StoreError::new(StoreErrorKind::Denied, format!("cannot change {name} in {}: {why}", self.url()))
     }
 
-    pub(crate) fn backend(&self) -> &Backend {
-        &self.0.backend
-    }
-
-    pub(crate) fn keys(&self) -> &Keys {
-        &self.0.keys
-    }
-
     pub(crate) fn headers(&self) -> MutexGuard<'_, HeaderCache> {
-        self.0.headers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.headers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -25,7 +25,7 @@ impl Store {
             Upload { store: self.clone(), name: name.to_owned(), encryptor: None, parts: None, small: Vec::new() };
         if bytes > limits::PART_BYTES as u64 {
             let key = self.key_for_write(name).await?;
-            upload.parts = Some(AbortOnDropUpload::new(self.backend().start_multipart(name, key.is_some()).await?));
+            upload.parts = Some(AbortOnDropUpload::new(self.backend.start_multipart(name, key.is_some()).await?));
             upload.encryptor = key.map(|key| Encryptor::new(&key, name));
         }
         Ok(upload)
@@ -40,7 +40,7 @@ impl Upload {
             return Ok(());
         };
         let ready = parts.wait_for_capacity(limits::PARTS_IN_FLIGHT).await;
-        ready.map_err(|error| self.store.backend().error("write", &self.name, &error))?;
+        ready.map_err(|error| self.store.backend.error("write", &self.name, &error))?;
         match &mut self.encryptor {
             Some(encryptor) => {
                 encryptor.push(bytes);
@@ -59,7 +59,7 @@ impl Upload {
         if let Some(encryptor) = encryptor {
             parts.put(encryptor.finish());
         }
-        parts.finish().await.map(drop).map_err(|error| store.backend().error("write", &name, &error))
+        parts.finish().await.map(drop).map_err(|error| store.backend.error("write", &name, &error))
     }
 }
 
