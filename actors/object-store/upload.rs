@@ -1,6 +1,6 @@
 //! Writes an object piece by piece, with bounded memory.
 
-use object_store::{MultipartUpload, WriteMultipart};
+use object_store::WriteMultipart;
 use tokio::runtime::Handle;
 
 use crate::cipher::Encryptor;
@@ -14,7 +14,7 @@ pub struct Upload {
     name: String,
     encryptor: Option<Encryptor>,
     /// `None` for an object that is small enough for one request, which is collected in `small`.
-    parts: Option<AbortOnDropUpload>,
+    parts: Option<WriteMultipart>,
     small: Vec<u8>,
 }
 
@@ -25,7 +25,8 @@ impl Store {
             Upload { store: self.clone(), name: name.to_owned(), encryptor: None, parts: None, small: Vec::new() };
         if bytes > limits::PART_BYTES as u64 {
             let key = self.key_for_write(name).await?;
-            upload.parts = Some(AbortOnDropUpload::new(self.backend.start_multipart(name, key.is_some()).await?));
+            let started = self.backend.start_multipart(name, key.is_some()).await?;
+            upload.parts = Some(WriteMultipart::new_with_chunk_size(started, limits::PART_BYTES));
             upload.encryptor = key.map(|key| Encryptor::new(&key, name));
         }
         Ok(upload)
@@ -35,7 +36,7 @@ impl Store {
 impl Upload {
     /// Appends bytes. Waits while the maximum number of parts is in flight.
     pub async fn push(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
-        let Some(parts) = self.parts.as_mut().and_then(|parts| parts.0.as_mut()) else {
+        let Some(parts) = &mut self.parts else {
             self.small.extend_from_slice(bytes);
             return Ok(());
         };
@@ -51,31 +52,22 @@ impl Upload {
         Ok(())
     }
 
-    pub async fn finish(self) -> Result<(), StoreError> {
-        let Self { store, name, encryptor, parts, small } = self;
-        let Some(mut parts) = parts.and_then(|mut parts| parts.0.take()) else {
-            return store.put(&name, small.into()).await;
+    pub async fn finish(mut self) -> Result<(), StoreError> {
+        let Some(mut parts) = self.parts.take() else {
+            return self.store.put(&self.name, std::mem::take(&mut self.small).into()).await;
         };
-        if let Some(encryptor) = encryptor {
+        if let Some(encryptor) = self.encryptor.take() {
             parts.put(encryptor.finish());
         }
-        parts.finish().await.map(drop).map_err(|error| store.backend.error("write", &name, &error))
+        parts.finish().await.map(drop).map_err(|error| self.store.backend.error("write", &self.name, &error))
     }
 }
 
-/// A multipart upload that is aborted on drop, because the object store would otherwise keep, and bill for, the uploaded parts.
-struct AbortOnDropUpload(Option<WriteMultipart>);
-
-impl AbortOnDropUpload {
-    fn new(upload: Box<dyn MultipartUpload>) -> Self {
-        Self(Some(WriteMultipart::new_with_chunk_size(upload, limits::PART_BYTES)))
-    }
-}
-
-impl Drop for AbortOnDropUpload {
+/// Aborts a multipart upload, because the object store would otherwise keep, and bill for, the uploaded parts.
+impl Drop for Upload {
     /// If the abort fails, cleanup is left to the store's own lifecycle rules.
     fn drop(&mut self) {
-        if let Some(parts) = self.0.take()
+        if let Some(parts) = self.parts.take()
             && let Ok(runtime) = Handle::try_current()
         {
             runtime.spawn(async move { drop(parts.abort().await) });
@@ -85,7 +77,7 @@ impl Drop for AbortOnDropUpload {
 
 #[cfg(test)]
 mod tests {
-    use object_store::{PutPayload, PutResult, Result, UploadPart};
+    use object_store::{MultipartUpload, PutPayload, PutResult, Result, UploadPart};
     use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
     use super::*;
@@ -118,7 +110,7 @@ mod tests {
         let (sender, mut aborted) = unbounded_channel();
         for (finish, sender) in [(true, sender.clone()), (false, sender)] {
             let mut upload = store.upload("a", 0).await.unwrap();
-            upload.parts = Some(AbortOnDropUpload::new(Box::new(FakeUpload(sender))));
+            upload.parts = Some(WriteMultipart::new(Box::new(FakeUpload(sender))));
             upload.push(b"some").await.unwrap();
             if finish {
                 upload.finish().await.unwrap();
