@@ -38,7 +38,7 @@ impl Access {
     /// Returns true if there is now another token than the one with which `refused` failed.
     pub(crate) fn has_new_token(&self, refused: &http::Client) -> bool {
         self.reread();
-        self.current().0.credentials().headers() != refused.credentials().headers()
+        self.current().0.credentials.headers != refused.credentials.headers
     }
 
     /// Keeps the old token if the file is missing or empty, as it may be while it is replaced.
@@ -46,8 +46,8 @@ impl Access {
         let token = self.token_file.as_deref().and_then(|path| read_token(path).ok());
         let (transport, read_at) = &mut *self.current();
         *read_at = Instant::now();
-        if let Some(credentials) = token.and_then(|token| transport.credentials().clone().token(&token).ok()) {
-            transport.set_headers(credentials);
+        if let Some(credentials) = token.and_then(|token| transport.credentials.clone().token(&token).ok()) {
+            transport.credentials = credentials;
         }
     }
 

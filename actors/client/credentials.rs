@@ -18,8 +18,8 @@ const TENANT_HEADER: HeaderName = HeaderName::from_static("x-scope-orgid");
 /// A TLS configuration, and the headers for a token and tenants. The default has no credentials and trusts no CA.
 #[derive(Clone, Debug)]
 pub struct Credentials {
-    tls: Arc<ClientConfig>,
-    headers: Vec<(HeaderName, HeaderValue)>,
+    pub(crate) tls: Arc<ClientConfig>,
+    pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
 }
 
 impl Default for Credentials {
@@ -51,14 +51,6 @@ impl Credentials {
             None => self.headers.push((name, value)),
         }
         self
-    }
-
-    pub(crate) fn tls(&self) -> &Arc<ClientConfig> {
-        &self.tls
-    }
-
-    pub(crate) fn headers(&self) -> &[(HeaderName, HeaderValue)] {
-        &self.headers
     }
 
     /// Opens a WebSocket with these credentials.

@@ -82,8 +82,9 @@ impl HttpResponse {
 #[derive(Clone, Debug)]
 pub struct Client {
     pool: Pool<HttpsConnector<HttpConnector>, Full<Bytes>>,
-    credentials: Credentials,
-    deadline: Duration,
+    /// If these are replaced, the pool keeps its TLS configuration.
+    pub(crate) credentials: Credentials,
+    pub(crate) deadline: Duration,
 }
 
 impl Client {
@@ -98,7 +99,7 @@ impl Client {
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
         connector.enforce_http(false);
-        let connector = HttpsConnector::from((connector, Arc::clone(credentials.tls())));
+        let connector = HttpsConnector::from((connector, Arc::clone(&credentials.tls)));
         Self { pool: Pool::builder(TokioExecutor::new()).build(connector), credentials, deadline }
     }
 
@@ -110,19 +111,6 @@ impl Client {
 
     pub(crate) fn with_deadline(self, deadline: Duration) -> Self {
         Self { deadline, ..self }
-    }
-
-    pub(crate) fn deadline(&self) -> Duration {
-        self.deadline
-    }
-
-    pub(crate) fn credentials(&self) -> &Credentials {
-        &self.credentials
-    }
-
-    /// Replaces the credentials. The pool keeps its TLS configuration.
-    pub(crate) fn set_headers(&mut self, credentials: Credentials) {
-        self.credentials = credentials;
     }
 
     pub async fn post_json(&self, url: &str, body: &Value) -> Result<HttpResponse, ClientError> {
@@ -141,7 +129,7 @@ impl Client {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        for (name, value) in self.credentials.headers() {
+        for (name, value) in &self.credentials.headers {
             request = request.header(name, value);
         }
         let request =

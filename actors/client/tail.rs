@@ -77,13 +77,13 @@ impl Client {
         let parameters = &form(parameters);
         let attempt = |transport: http::Client, node: String| async move {
             let url = format!("{}/loki/api/v1/tail?{parameters}", node.replacen("http", "ws", 1));
-            let credentials = transport.credentials().clone().header(CATEGORIZE.0, CATEGORIZE.1);
+            let credentials = transport.credentials.clone().header(CATEGORIZE.0, CATEGORIZE.1);
             let open = async {
                 let mut socket = Box::new(credentials.open_websocket(&url).await.map_err(handshake_error)?.0);
                 let first = next_frame(&mut socket).await?.map_err(AttemptError::NoResponse)?;
                 Ok((node, socket, first))
             };
-            timeout(transport.deadline(), open).await.unwrap_or(Err(AttemptError::TimedOut(transport.deadline())))
+            timeout(transport.deadline, open).await.unwrap_or(Err(AttemptError::TimedOut(transport.deadline)))
         };
         Ok(self.dispatcher.run(Traffic::Read, &self.retry, attempt).await?.value)
     }
