@@ -39,7 +39,7 @@ pub(super) struct Progress {
     pub(super) last_error: Option<String>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Queue {
     capacity: usize,
     /// The memory of the pending events.
@@ -55,16 +55,7 @@ pub(super) struct Queue {
 impl Queue {
     pub(super) fn new(capacity: usize) -> (Arc<Self>, EventSender, EventReceiver) {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let queue = Self {
-            capacity,
-            bytes: AtomicUsize::new(0),
-            accepted: AtomicU64::new(0),
-            overflowed: AtomicU64::new(0),
-            urgent: Notify::new(),
-            progress: Mutex::default(),
-            progressed: Condvar::new(),
-        };
-        (Arc::new(queue), sender, receiver)
+        (Arc::new(Self { capacity, ..Self::default() }), sender, receiver)
     }
 
     /// Queues an event, or drops and counts it.
