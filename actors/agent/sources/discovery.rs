@@ -27,7 +27,7 @@ const TICK_NANOS: i64 = 10_000_000;
 /// The file descriptors that logs may hold.
 pub(super) struct Descriptors {
     pub(super) open: usize,
-    most: usize,
+    pub(super) most: usize,
 }
 
 impl Descriptors {
@@ -100,10 +100,6 @@ impl Discovery {
             next_survey: None,
             next_full_survey: None,
         }
-    }
-
-    pub(super) fn limit_open_files(&mut self, most: usize) {
-        self.descriptors.most = self.descriptors.most.min(most);
     }
 
     /// Returns the number of selected files that have no log because they cannot be read.

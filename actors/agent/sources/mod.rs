@@ -105,7 +105,8 @@ impl Sources {
 
     /// Keeps at most this many files open. The default is half of the process's limit, and at most 4,096.
     pub fn limit_open_files(&mut self, most: usize) {
-        self.files.discovery.limit_open_files(most);
+        let limit = &mut self.files.discovery.descriptors.most;
+        *limit = most.min(*limit);
     }
 
     /// Takes over the checkpoint file that `send --follow` of Millpond 0.1 wrote for the path `followed`. Call it before
