@@ -36,7 +36,7 @@ pub use environment::{CLUSTER_VARIABLE_PREFIX, NODE_VARIABLE_PREFIX, SettingVari
 pub use listeners::{ListenerConfig, ListenerProtocol, split_address};
 pub use origin::{Host, HostHeader, WebOrigin};
 pub use reload::ConfigChanges;
-pub use retention::{ConfigStreamSelector, RawRetentionSettings, RetentionRuleConfig, RetentionSettings};
+pub use retention::{ConfigStreamSelector, RetentionRuleConfig, RetentionSettings};
 pub use stateful_set::StatefulSet;
 pub use storage::{DeleteSettings, TierSettings};
 pub use tls::{RawTlsSettings, TlsMode, TlsSettings};
@@ -156,7 +156,7 @@ pub struct ClusterConfigFile {
     rebalance: Option<bool>,
     streams_per_tenant: Option<u32>,
     #[serde(default)]
-    retention: RawRetentionSettings,
+    retention: RetentionSettings,
     #[serde(default)]
     nodes: Vec<ClusterNodeEntry>,
     stateful_set: Option<StatefulSet>,
@@ -499,7 +499,7 @@ impl ClusterConfigFile {
             rehome_after: ConfigDuration(rehome_after),
             rebalance: self.rebalance.unwrap_or(true),
             streams_per_tenant,
-            retention: self.retention.resolve(file)?,
+            retention: self.retention.checked(file)?,
             nodes,
             stateful_set: self.stateful_set,
             backup: self.backup.map(|backup| backup.resolve(file)).transpose()?,

@@ -16,21 +16,9 @@ use crate::query::filters::CompiledStreamSelector;
 use crate::query::parser::parse_selector;
 use crate::retention::{RetentionLimits, RetentionPolicy, RetentionRule};
 
-/// The `[retention]` table of a cluster file, before validation.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RawRetentionSettings {
-    age: Option<ConfigDuration>,
-    bytes: Option<ByteSize>,
-    #[serde(default)]
-    free: bool,
-    free_after: Option<ConfigDuration>,
-    #[serde(default)]
-    rules: Vec<RetentionRuleConfig>,
-}
-
-/// The resolved retention settings.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+/// The `[retention]` table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "struct RawRetentionSettings")]
 pub struct RetentionSettings {
     /// Older records are hidden, rejected on ingest, and deleted with their segment. `None` means no limit.
     pub age: Option<ConfigDuration>,
@@ -39,10 +27,12 @@ pub struct RetentionSettings {
     /// share of their family, whose oldest segments go first. `None` means no limit.
     pub bytes: Option<ByteSize>,
     /// Whether the records that rules and tenant limits hide are also erased.
+    #[serde(default)]
     pub free: bool,
     /// The time for which a stricter limit or a new rule removes nothing. `None` means the default.
     pub free_after: Option<ConfigDuration>,
     /// Shorter visibility periods for some streams. If several rules match, the shortest applies.
+    #[serde(default)]
     pub rules: Vec<RetentionRuleConfig>,
 }
 
@@ -97,9 +87,9 @@ impl Serialize for ConfigStreamSelector {
     }
 }
 
-impl RawRetentionSettings {
-    pub(super) fn resolve(self, file: &str) -> Result<RetentionSettings, ConfigError> {
-        let Self { age, bytes, free, free_after, rules } = self;
+impl RetentionSettings {
+    pub(super) fn checked(self, file: &str) -> Result<Self, ConfigError> {
+        let Self { age, bytes, free_after, rules, .. } = &self;
         if let Some(delay) = free_after {
             check_range(file, "retention.free_after (ms)", millis(delay.0), 0, millis(limits::DELETE_DELAY_MAX))?;
         }
@@ -115,11 +105,9 @@ impl RawRetentionSettings {
             check_range(file, "retention.bytes", bytes.0, limits::RETENTION_BYTES_MIN, u64::MAX)?;
         }
         check_range(file, "retention.rules", rules.len() as u64, 0, limits::RETENTION_RULES_MAX as u64)?;
-        Ok(RetentionSettings { age, bytes, free, free_after, rules })
+        Ok(self)
     }
-}
 
-impl RetentionSettings {
     /// Returns the oldest timestamp that is retained at `now`, or `None` without an age limit.
     pub fn oldest(&self, now: i64) -> Option<i64> {
         self.limits().policy(1).oldest(now)
