@@ -39,7 +39,7 @@ pub use reload::ConfigChanges;
 pub use retention::{ConfigStreamSelector, RetentionRuleConfig, RetentionSettings};
 pub use stateful_set::StatefulSet;
 pub use storage::{DeleteSettings, TierSettings};
-pub use tls::{RawTlsSettings, TlsMode, TlsSettings};
+pub use tls::{TlsMode, TlsSettings};
 pub use values::{BackupStoreUrl, ByteSize, ClusterCookie, ConfigDuration, ConfigName, HostPort};
 
 /// The default and lowest value of `streams_per_tenant`. An admin of one tenant may set this limit, so a lower default would let them raise it.
@@ -224,7 +224,7 @@ pub struct NodeConfigFile {
     #[serde(default)]
     pub allowed_origins: Vec<WebOrigin>,
     /// The `[tls]` table. Without it, TLS is disabled.
-    pub tls: Option<RawTlsSettings>,
+    pub tls: Option<TlsSettings>,
     #[serde(default)]
     pub encryption: EncryptionSettings,
     /// Whether clients must authenticate.
@@ -636,7 +636,7 @@ impl NodeConfigFile {
             return Err(ConfigError::UnknownNode { file: file.to_owned(), id, known: cluster.ids() });
         };
         let insecure = self.insecure.unwrap_or(false);
-        let tls = self.tls.map(|tls| tls.resolve(file)).transpose()?;
+        let tls = self.tls.map(|tls| tls.checked(file)).transpose()?;
         let authentication = self.authentication.unwrap_or(false);
         let only = |mode: fn(&TlsSettings) -> TlsMode| tls.as_ref().is_some_and(|tls| mode(tls) == TlsMode::Only);
         let allows_remote = insecure || authentication && only(|tls| tls.clients);

@@ -17,21 +17,9 @@ pub enum TlsMode {
     Only,
 }
 
-/// The `[tls]` table of a node file, before defaults and validation.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RawTlsSettings {
-    certificate: String,
-    key: String,
-    authority: String,
-    nodes: Option<TlsMode>,
-    clients: Option<TlsMode>,
-    clients_certificate: Option<String>,
-    clients_key: Option<String>,
-}
-
-/// The resolved TLS settings of a node. All files are PEM.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+/// The TLS settings of a node. All files are PEM.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "struct RawTlsSettings")]
 pub struct TlsSettings {
     /// The certificate chain that the node presents to other nodes.
     pub certificate: String,
@@ -40,8 +28,10 @@ pub struct TlsSettings {
     /// The CA that verifies node and client certificates.
     pub authority: String,
     /// Whether connections between nodes must, may or cannot use TLS.
+    #[serde(default)]
     pub nodes: TlsMode,
     /// Whether client connections must, may or cannot use TLS.
+    #[serde(default)]
     pub clients: TlsMode,
     /// The certificate chain presented to clients, if it differs from `certificate`.
     pub clients_certificate: Option<String>,
@@ -57,9 +47,7 @@ impl TlsSettings {
             (_, _) => (&self.certificate, &self.key),
         }
     }
-}
 
-impl RawTlsSettings {
     /// Maps every file path through `map_path`. These paths are relative to the node file.
     #[must_use]
     pub fn with_paths(self, map_path: impl Fn(String) -> String) -> Self {
@@ -75,12 +63,10 @@ impl RawTlsSettings {
         }
     }
 
-    pub(super) fn resolve(self, file: &str) -> Result<TlsSettings, ConfigError> {
-        let Self { certificate, key, authority, nodes, clients, clients_certificate, clients_key } = self;
-        if clients_certificate.is_some() != clients_key.is_some() {
+    pub(super) fn checked(self, file: &str) -> Result<Self, ConfigError> {
+        if self.clients_certificate.is_some() != self.clients_key.is_some() {
             return Err(ConfigError::IncompleteClientsCertificate { file: file.to_owned() });
         }
-        let (nodes, clients) = (nodes.unwrap_or_default(), clients.unwrap_or_default());
-        Ok(TlsSettings { certificate, key, authority, nodes, clients, clients_certificate, clients_key })
+        Ok(self)
     }
 }
