@@ -7,7 +7,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::{ByteSize, ConfigDuration, ConfigError, check_range, millis};
 use crate::limits;
@@ -78,12 +78,6 @@ impl TryFrom<String> for ConfigStreamSelector {
 impl fmt::Display for ConfigStreamSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
-    }
-}
-
-impl Serialize for ConfigStreamSelector {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&self.text)
     }
 }
 

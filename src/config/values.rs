@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
+use super::ConfigStreamSelector;
 use super::origin::{Host, HostHeader, WebOrigin};
 use crate::limits::BACKUP_URL_BYTES_MAX;
 use crate::units::{DURATION_SYNTAX, SIZE_SYNTAX, parse_duration, parse_size};
@@ -103,18 +104,8 @@ impl<'de> Deserialize<'de> for ConfigDuration {
 pub struct HostPort(pub(super) String);
 
 impl HostPort {
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-
     pub fn host(&self) -> Option<Host> {
         HostHeader::parse(&self.0).map(|authority| authority.host)
-    }
-}
-
-impl fmt::Display for HostPort {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 
@@ -139,18 +130,6 @@ impl TryFrom<String> for HostPort {
 #[serde(try_from = "String")]
 pub struct ConfigName(pub(super) String);
 
-impl ConfigName {
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Display for ConfigName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
 impl TryFrom<String> for ConfigName {
     type Error = String;
 
@@ -169,19 +148,9 @@ impl TryFrom<String> for ConfigName {
 pub struct BackupStoreUrl(String);
 
 impl BackupStoreUrl {
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-
     /// Compares URLs without `.` and without repeated or trailing slashes.
     pub fn is(&self, other: &str) -> bool {
         Path::new(&self.0) == Path::new(other)
-    }
-}
-
-impl fmt::Display for BackupStoreUrl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 
@@ -216,6 +185,23 @@ impl TryFrom<String> for BackupStoreUrl {
     }
 }
 
+macro_rules! displayed_as_text {
+    ($($name:ident),*) => {$(
+        impl $name {
+            pub fn as_str(&self) -> &str {
+                &self.0
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(&self.0)
+            }
+        }
+    )*};
+}
+displayed_as_text!(HostPort, ConfigName, BackupStoreUrl);
+
 macro_rules! written_as_displayed {
     ($($name:ident),*) => {$(
         impl Serialize for $name {
@@ -225,7 +211,16 @@ macro_rules! written_as_displayed {
         }
     )*};
 }
-written_as_displayed!(ByteSize, ConfigDuration, HostPort, ConfigName, BackupStoreUrl, Host, WebOrigin);
+written_as_displayed!(
+    ByteSize,
+    ConfigDuration,
+    HostPort,
+    ConfigName,
+    BackupStoreUrl,
+    Host,
+    WebOrigin,
+    ConfigStreamSelector
+);
 
 /// A value that nodes must share in order to connect. It keeps clusters apart, but is not a security measure.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
