@@ -619,18 +619,7 @@ impl LinkEndpoint {
 
 /// Creates a frame that is exempt from flow control.
 fn control_frame(kind: FrameKind, payload: Bytes) -> OutgoingFrame {
-    let length = u32::try_from(payload.len()).expect("a heartbeat is small");
-    OutgoingFrame {
-        priority: LinkPriority::Control,
-        kind,
-        code: 0,
-        call: 0,
-        message: 0,
-        fragment: 0,
-        fragments: 1,
-        length,
-        payload,
-    }
+    OutgoingFrame::whole(LinkPriority::Control, kind, 0, payload)
 }
 
 /// Truncates a rejection reason to `REFUSAL_BYTES_MAX`. Never returns an empty string, which would mean no rejection.

@@ -32,6 +32,14 @@ pub(super) struct OutgoingFrame {
     pub(super) payload: Bytes,
 }
 
+impl OutgoingFrame {
+    /// Creates the only frame of a message that belongs to no call.
+    pub(super) fn whole(priority: LinkPriority, kind: FrameKind, message: u64, payload: Bytes) -> Self {
+        let length = u32::try_from(payload.len()).expect("the message fits in a frame");
+        Self { priority, kind, code: 0, call: 0, message, fragment: 0, fragments: 1, length, payload }
+    }
+}
+
 /// An RPC request, response or error response that is queued for sending.
 #[derive(Debug)]
 pub(super) struct QueuedRpcMessage {
@@ -199,7 +207,7 @@ impl LinkSendState {
         }
         self.control_bytes -= bytes;
         let payload = encode_batch(&mut self.control, count, bytes);
-        Some(self.whole_batch(LinkPriority::Control, payload))
+        Some(OutgoingFrame::whole(LinkPriority::Control, FrameKind::Raft, self.next_message_number(), payload))
     }
 
     fn next_raft(&mut self) -> Option<OutgoingFrame> {
@@ -212,23 +220,7 @@ impl LinkSendState {
         }
         self.bulk_bytes -= bytes;
         let payload = encode_batch(&mut self.push_raft, count, bytes);
-        Some(self.whole_batch(LinkPriority::Bulk, payload))
-    }
-
-    fn whole_batch(&mut self, priority: LinkPriority, payload: Bytes) -> OutgoingFrame {
-        let length = u32::try_from(payload.len()).expect("a batch fits in a frame");
-        let message = self.next_message_number();
-        OutgoingFrame {
-            priority,
-            kind: FrameKind::Raft,
-            code: 0,
-            call: 0,
-            message,
-            fragment: 0,
-            fragments: 1,
-            length,
-            payload,
-        }
+        Some(OutgoingFrame::whole(LinkPriority::Bulk, FrameKind::Raft, self.next_message_number(), payload))
     }
 
     /// Returns the next fragment of a Raft message that is larger than a frame.
