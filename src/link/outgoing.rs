@@ -38,6 +38,12 @@ impl OutgoingFrame {
         let length = u32::try_from(payload.len()).expect("the message fits in a frame");
         Self { priority, kind, code: 0, call: 0, message, fragment: 0, fragments: 1, length, payload }
     }
+
+    /// Returns the progress of its message once this frame is sent, or `None` if it is the last.
+    fn progress(&self) -> Option<FragmentProgress> {
+        let fragment = self.fragment + 1;
+        (fragment < self.fragments).then_some(FragmentProgress { message: self.message, fragment })
+    }
 }
 
 /// An RPC request, response or error response that is queued for sending.
@@ -223,67 +229,59 @@ impl LinkSendState {
         Some(OutgoingFrame::whole(LinkPriority::Bulk, FrameKind::Raft, self.next_message_number(), payload))
     }
 
+    /// Returns the next fragment of a bulk message of `length` bytes, if there is credit for it. `cut` returns a range of the message.
+    fn next_fragment(
+        &mut self,
+        kind: FrameKind,
+        progress: Option<FragmentProgress>,
+        length: usize,
+        cut: impl FnOnce(usize, usize) -> Bytes,
+    ) -> Option<OutgoingFrame> {
+        let (priority, fragment) = (LinkPriority::Bulk, progress.map_or(0, |progress| progress.fragment));
+        let from = fragment as usize * FRAME_BYTES_MAX;
+        let through = (from + FRAME_BYTES_MAX).min(length);
+        if !self.try_charge(priority, through - from) {
+            return None;
+        }
+        let message = progress.map_or_else(|| self.next_message_number(), |progress| progress.message);
+        let fragments = u32::try_from(fragment_count(length)).expect("the message size is limited");
+        let length = u32::try_from(length).expect("the message size is limited");
+        let payload = cut(from, through);
+        Some(OutgoingFrame { priority, kind, code: 0, call: 0, message, fragment, fragments, length, payload })
+    }
+
     /// Returns the next fragment of a Raft message that is larger than a frame.
     fn raft_fragment(&mut self) -> Option<OutgoingFrame> {
         let (shard, message) = self.push_raft.front()?.clone();
         let length = RAFT_PREFIX_BYTES + message.len();
-        let fragment = self.raft_progress.map_or(0, |progress| progress.fragment);
-        let from = fragment as usize * FRAME_BYTES_MAX;
-        let through = (from + FRAME_BYTES_MAX).min(length);
-        if !self.try_charge(LinkPriority::Bulk, through - from) {
-            return None;
-        }
-        let payload = if fragment == 0 {
+        let frame = self.next_fragment(FrameKind::Raft, self.raft_progress, length, |from, through| {
+            if from > 0 {
+                return message.slice(from - RAFT_PREFIX_BYTES..through - RAFT_PREFIX_BYTES);
+            }
             let mut bytes = Vec::with_capacity(through);
             prefix(&mut bytes, shard, &message);
             bytes.extend_from_slice(&message[..through - RAFT_PREFIX_BYTES]);
             Bytes::from(bytes)
-        } else {
-            message.slice(from - RAFT_PREFIX_BYTES..through - RAFT_PREFIX_BYTES)
-        };
-        let number = self.raft_progress.map_or_else(|| self.next_message_number(), |progress| progress.message);
-        let fragments = u32::try_from(fragment_count(length)).expect("the message size is limited");
-        self.raft_progress = Some(FragmentProgress { message: number, fragment: fragment + 1 });
-        if fragment + 1 == fragments {
-            self.raft_progress = None;
+        })?;
+        self.raft_progress = frame.progress();
+        if self.raft_progress.is_none() {
             self.push_raft.pop_front();
             self.bulk_bytes -= length;
         }
-        let length = u32::try_from(length).expect("the message size is limited");
-        let (priority, kind) = (LinkPriority::Bulk, FrameKind::Raft);
-        Some(OutgoingFrame { priority, kind, code: 0, call: 0, message: number, fragment, fragments, length, payload })
+        Some(frame)
     }
 
     fn next_call_frame(&mut self) -> Option<OutgoingFrame> {
-        let character = self.call_messages.front()?;
-        let (kind, code, call, body) = (character.kind, character.code, character.call, character.body.clone());
-        let fragment = self.call_progress.map_or(0, |progress| progress.fragment);
-        let from = fragment as usize * FRAME_BYTES_MAX;
-        let through = (from + FRAME_BYTES_MAX).min(body.len());
-        if !self.try_charge(LinkPriority::Bulk, through - from) {
-            return None;
-        }
-        let message = self.call_progress.map_or_else(|| self.next_message_number(), |progress| progress.message);
-        let fragments = u32::try_from(fragment_count(body.len())).expect("the message size is limited");
-        let length = u32::try_from(body.len()).expect("the message size is limited");
-        self.call_progress = Some(FragmentProgress { message, fragment: fragment + 1 });
-        if fragment + 1 == fragments {
-            self.call_progress = None;
+        let queued = self.call_messages.front()?;
+        let (kind, code, call, body) = (queued.kind, queued.code, queued.call, queued.body.clone());
+        let frame =
+            self.next_fragment(kind, self.call_progress, body.len(), |from, through| body.slice(from..through))?;
+        self.call_progress = frame.progress();
+        if self.call_progress.is_none() {
             self.call_messages.pop_front();
             self.bulk_bytes -= FRAME_OVERHEAD_BYTES + body.len();
         }
-        let payload = if fragments == 1 { body } else { body.slice(from..through) };
-        Some(OutgoingFrame {
-            priority: LinkPriority::Bulk,
-            kind,
-            code,
-            call,
-            message,
-            fragment,
-            fragments,
-            length,
-            payload,
-        })
+        Some(OutgoingFrame { code, call, ..frame })
     }
 }
 
