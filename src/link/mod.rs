@@ -430,19 +430,18 @@ impl LinkEndpoint {
         if !known || self.state != LinkState::Connected {
             return;
         }
-        let outcome = match outcome {
-            Ok(body) if body.len() > MESSAGE_BYTES_MAX => Err(RpcFault::of(RpcFaultCode::TooLarge)),
-            Err(fault) if fault.detail.len() > FAULT_BYTES_MAX => Err(RpcFault::of(fault.code)),
-            Ok(_) | Err(_) => outcome,
-        };
-        match outcome {
+        let fault = match outcome {
+            Ok(body) if body.len() > MESSAGE_BYTES_MAX => RpcFault::of(RpcFaultCode::TooLarge),
             Ok(body) => {
-                if !self.outgoing.push_call_message(QueuedRpcMessage { kind: FrameKind::Answer, code: 0, call, body }) {
-                    self.queue_fault(call, RpcFault::of(RpcFaultCode::Unanswered));
+                if self.outgoing.push_call_message(QueuedRpcMessage { kind: FrameKind::Answer, code: 0, call, body }) {
+                    return;
                 }
+                RpcFault::of(RpcFaultCode::Unanswered)
             }
-            Err(fault) => self.queue_fault(call, fault),
-        }
+            Err(fault) if fault.detail.len() > FAULT_BYTES_MAX => RpcFault::of(fault.code),
+            Err(fault) => fault,
+        };
+        self.queue_fault(call, fault);
     }
 
     fn queue_fault(&mut self, call: u64, fault: RpcFault) {
@@ -454,28 +453,19 @@ impl LinkEndpoint {
     }
 
     fn call(&mut self, call: u64, method: RpcMethod, body: Bytes, deadline: Duration, effects: &mut Vec<Effect>) {
+        let request = QueuedRpcMessage { kind: FrameKind::Request, code: method.into(), call, body };
         let failure = if self.state != LinkState::Connected {
-            Some(CallFailure::Unreachable)
-        } else if body.len() > MESSAGE_BYTES_MAX {
-            Some(CallFailure::TooLarge)
-        } else if self.calls.len() >= CALLS_WAITING_MAX
-            || !self.outgoing.push_call_message(QueuedRpcMessage {
-                kind: FrameKind::Request,
-                code: method.into(),
-                call,
-                body,
-            })
-        {
-            Some(CallFailure::Overloaded)
+            CallFailure::Unreachable
+        } else if request.body.len() > MESSAGE_BYTES_MAX {
+            CallFailure::TooLarge
+        } else if self.calls.len() >= CALLS_WAITING_MAX || !self.outgoing.push_call_message(request) {
+            CallFailure::Overloaded
         } else {
-            None
-        };
-        if let Some(failure) = failure {
-            effects.push(Effect::CallCompleted { call, outcome: Err(failure) });
+            let before = self.calls.insert(call, PendingCall { deadline, departure: None });
+            assert!(before.is_none(), "call numbers must be unique");
             return;
-        }
-        let before = self.calls.insert(call, PendingCall { deadline, departure: None });
-        assert!(before.is_none(), "call numbers must be unique");
+        };
+        effects.push(Effect::CallCompleted { call, outcome: Err(failure) });
     }
 
     fn answered(&mut self, call: u64, outcome: Result<Bytes, CallFailure>, effects: &mut Vec<Effect>) {
