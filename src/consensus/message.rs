@@ -163,12 +163,11 @@ impl RaftMessage {
     /// # Errors
     /// Returns `Undecodable` if the input is malformed or exceeds the limits.
     pub fn decode(input: &Bytes) -> Result<Self, ConsensusError> {
-        let (header, mut payloads) = unframe(input)?;
-        let message = Self::from_header(input.len(), &parse(input.len(), &header)?, &mut payloads)?;
-        if !payloads.is_empty() {
-            return Err(undecodable(input.len(), "trailing bytes after the last payload"));
-        }
-        Ok(message)
+        let undecodable = |what, source| ConsensusError::Undecodable { bytes: input.len(), what, source };
+        let (header, payloads) = unframe(input).map_err(|what| undecodable(what, None))?;
+        let header: RaftMessageHeader<'_> =
+            rmp_serde::from_slice(&header).map_err(|source| undecodable("the header is malformed", Some(source)))?;
+        Self::from_header(&header, payloads).map_err(|what| undecodable(what, None))
     }
 
     fn header(&self) -> RaftMessageHeader<'_> {
@@ -192,26 +191,27 @@ impl RaftMessage {
         }
     }
 
-    fn from_header(input: usize, header: &RaftMessageHeader<'_>, payloads: &mut Bytes) -> Result<Self, ConsensusError> {
-        let refuse = |what| Err(undecodable(input, what));
-        let Some(kind) = RaftMessageKind::from_code(header.kind) else { return refuse("unknown message kind") };
+    fn from_header(header: &RaftMessageHeader<'_>, mut payloads: Bytes) -> Result<Self, &'static str> {
+        let kind = RaftMessageKind::from_code(header.kind).ok_or("unknown message kind")?;
         if header.context.len() > kind.context_bytes_max() {
-            return refuse("the context is too long");
+            return Err("the context is too long");
         }
         if header.entries.len() > limits::APPEND_ENTRIES_MAX {
-            return refuse("too many entries");
+            return Err("too many entries");
         }
         let mut entries = Vec::with_capacity(header.entries.len());
         let mut index = header.index.0;
         for (term, kind, length) in &header.entries {
-            let Some(next) = index.checked_add(1) else { return refuse("the index overflows") };
-            let Some(kind) = RaftEntryKind::from_code(*kind) else { return refuse("unknown entry kind") };
+            index = index.checked_add(1).ok_or("the index overflows")?;
+            let kind = RaftEntryKind::from_code(*kind).ok_or("unknown entry kind")?;
             let length = *length as usize;
             if length > payloads.len() {
-                return refuse("the payloads are truncated");
+                return Err("the payloads are truncated");
             }
-            index = next;
             entries.push(RaftEntry { index: RaftIndex(index), term: *term, kind, payload: payloads.split_to(length) });
+        }
+        if !payloads.is_empty() {
+            return Err("trailing bytes after the last payload");
         }
         Ok(Self {
             kind,
@@ -270,34 +270,20 @@ impl RaftMessage {
     }
 }
 
-fn unframe(input: &Bytes) -> Result<(Bytes, Bytes), ConsensusError> {
+fn unframe(input: &Bytes) -> Result<(Bytes, Bytes), &'static str> {
     if input.len() > limits::MESSAGE_BYTES_MAX {
-        return Err(undecodable(input.len(), "the message is too large"));
+        return Err("the message is too large");
     }
-    let Some((prefix, rest)) = input.split_first_chunk::<PREFIX_BYTES>() else {
-        return Err(undecodable(input.len(), "the message is truncated"));
-    };
+    let (prefix, rest) = input.split_first_chunk::<PREFIX_BYTES>().ok_or("the message is truncated")?;
     let [version, length @ ..] = prefix;
     if *version != VERSION {
-        return Err(undecodable(input.len(), "unknown version"));
+        return Err("unknown version");
     }
     let length = u32::from_le_bytes(*length) as usize;
     if length > rest.len() {
-        return Err(undecodable(input.len(), "the header is truncated"));
+        return Err("the header is truncated");
     }
     Ok((input.slice(PREFIX_BYTES..PREFIX_BYTES + length), input.slice(PREFIX_BYTES + length..)))
-}
-
-fn parse(input: usize, header: &[u8]) -> Result<RaftMessageHeader<'_>, ConsensusError> {
-    rmp_serde::from_slice(header).map_err(|source| ConsensusError::Undecodable {
-        bytes: input,
-        what: "the header is malformed",
-        source: Some(source),
-    })
-}
-
-fn undecodable(bytes: usize, what: &'static str) -> ConsensusError {
-    ConsensusError::Undecodable { bytes, what, source: None }
 }
 
 pub(super) fn entry_to_raft(entry: RaftEntry) -> eraftpb::Entry {
