@@ -18,7 +18,7 @@ use crate::retention::{RetentionLimits, RetentionPolicy, RetentionRule};
 
 /// The `[retention]` table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "struct RawRetentionSettings")]
+#[serde(deny_unknown_fields, expecting = "a table")]
 pub struct RetentionSettings {
     /// Older records are hidden, rejected on ingest, and deleted with their segment. `None` means no limit.
     pub age: Option<ConfigDuration>,

@@ -19,7 +19,7 @@ pub enum TlsMode {
 
 /// The TLS settings of a node. All files are PEM.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "struct RawTlsSettings")]
+#[serde(deny_unknown_fields, expecting = "a table")]
 pub struct TlsSettings {
     /// The certificate chain that the node presents to other nodes.
     pub certificate: String,
