@@ -277,10 +277,9 @@ pub(crate) async fn reserve_for_original(context: &NodeContext) -> Result<(), Ow
     let (cluster, known) = (context.current_cluster().await?, all(context)?);
     let newest = |location: &BackupLocation| {
         let (url, id) = (location.url.clone(), cluster.id());
-        timeout(
-            BACKUP_HOLDERS_DEADLINE,
-            async move { open_store(context, url, false).await.ok()?.newest(id?).await.ok()? },
-        )
+        timeout(2 * BACKUP_HOLDERS_DEADLINE, async move {
+            open_store(context, url, false).await.ok()?.newest(id?).await.ok()?
+        })
     };
     let newest = join_all(known.iter().map(newest)).await.into_iter().flatten().flatten().max_by_key(|it| it.began);
     let Some(original) = newest.filter(|it| it.name != context.config().cluster.name.as_str()) else { return Ok(()) };
@@ -288,9 +287,7 @@ pub(crate) async fn reserve_for_original(context: &NodeContext) -> Result<(), Ow
         name = original.name,
         "the newest backup has another cluster name, so each store must be adopted or detached"
     );
-    for writer in
-        known.iter().flat_map(|it| BackupLocation::of_members(&cluster, &it.url).into_iter().chain([it.clone()]))
-    {
+    for writer in known.iter().flat_map(|it| BackupLocation::of_members(&cluster, &it.url)) {
         writer.ownership(context).reserve_for(&original.name).await?;
     }
     if context.tier.recorded_url().is_some() {
