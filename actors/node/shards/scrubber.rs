@@ -35,7 +35,9 @@ use crate::context::messages::ReplicaMessage;
 use crate::peers::links::RpcMethod;
 use crate::runtime::supervision::{AbortOnDrop, Actor, ActorAddress, ActorError, ChildSpec, SelfRef};
 use crate::shards::metrics::{ScrubMetrics, TransferMetrics};
-use crate::shards::transfer::fetcher::{SnapshotFetchReply, SnapshotFetcherMessage, fetcher_address};
+use crate::shards::transfer::fetcher::{
+    SnapshotFetchReply, SnapshotFetchRequest, SnapshotFetcherMessage, fetcher_address,
+};
 use crate::shards::transfer::manifest;
 
 /// A file that may be damaged.
@@ -331,9 +333,9 @@ impl ScrubWorker {
         let GroupFiles { shard, context, .. } = &self.arguments;
         let (notify, message) = oneshot::channel();
         let reply = SnapshotFetchReply::new(move |outcome| drop(notify.send(outcome)));
-        let ask = SnapshotFetcherMessage::Fetch { at_least: damaged, sources: self.sources(), reply };
+        let request = SnapshotFetchRequest { at_least: damaged, sources: self.sources(), reply };
         // If the snapshot fetcher is not running, the request is dropped, which reports the download as failed.
-        let _ = fetcher_address(context, *shard).cast(ask);
+        let _ = fetcher_address(context, *shard).cast(SnapshotFetcherMessage::Fetch(request));
         message.await.map_err(|_| "the transfer was interrupted")?.map(|_| ())
     }
 

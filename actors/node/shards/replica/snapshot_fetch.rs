@@ -12,7 +12,7 @@ use millpond_core::storage::snapshot_transfer::InstalledSnapshot;
 use super::ReplicaActor;
 use crate::context::messages::ReplicaMessage;
 use crate::runtime::supervision::ActorError;
-use crate::shards::transfer::fetcher::{SnapshotFetchReply, SnapshotFetcherMessage};
+use crate::shards::transfer::fetcher::{SnapshotFetchReply, SnapshotFetchRequest, SnapshotFetcherMessage};
 
 /// A snapshot that this replica needs.
 #[derive(Clone, Copy, Debug)]
@@ -44,9 +44,9 @@ impl ReplicaActor {
         let myself = self.myself.clone();
         // A failed send is harmless: after the replica actor restarts, the leader offers it a snapshot again.
         let reply = SnapshotFetchReply::new(move |outcome| drop(myself.cast(ReplicaMessage::SnapshotFetched(outcome))));
-        let ask = SnapshotFetcherMessage::Fetch { at_least: position.index, sources: self.sources(leader), reply };
+        let request = SnapshotFetchRequest { at_least: position.index, sources: self.sources(leader), reply };
         // If the snapshot fetcher is not running, `reply` is dropped, which reports the download as failed.
-        let _ = self.arguments.fetcher.cast(ask);
+        let _ = self.arguments.fetcher.cast(SnapshotFetcherMessage::Fetch(request));
     }
 
     /// Returns the nodes that may have a snapshot, starting with the leader's.

@@ -34,13 +34,7 @@ use crate::shards::metrics::TransferMetrics;
 pub enum SnapshotFetcherMessage {
     /// Downloads a snapshot. If the running download is recent enough, its result goes to this request instead of the earlier one.
     /// Otherwise this request waits, replacing any other waiting request.
-    Fetch {
-        /// The snapshot must cover at least this entry.
-        at_least: RaftIndex,
-        /// The nodes to try, in order.
-        sources: Vec<NodeId>,
-        reply: SnapshotFetchReply,
-    },
+    Fetch(SnapshotFetchRequest),
     /// The node's limit on concurrent transfers now allows this one to start.
     SlotAcquired(OwnedSemaphorePermit),
     /// An I/O operation of a transfer ended.
@@ -112,10 +106,12 @@ pub struct SnapshotFetcher {
 }
 
 #[derive(Debug)]
-struct SnapshotFetchRequest {
-    at_least: RaftIndex,
-    sources: Vec<NodeId>,
-    reply: SnapshotFetchReply,
+pub struct SnapshotFetchRequest {
+    /// The snapshot must cover at least this entry.
+    pub at_least: RaftIndex,
+    /// The nodes to try, in order.
+    pub sources: Vec<NodeId>,
+    pub reply: SnapshotFetchReply,
 }
 
 #[derive(Debug)]
@@ -159,7 +155,7 @@ impl Actor for SnapshotFetcher {
         message: SnapshotFetcherMessage,
     ) -> Result<(), ActorError> {
         match message {
-            SnapshotFetcherMessage::Fetch { at_least, sources, reply } => self.request(at_least, sources, reply),
+            SnapshotFetcherMessage::Fetch(request) => self.request(request),
             SnapshotFetcherMessage::SlotAcquired(slot) => {
                 if let Some(running) = &mut self.running {
                     running.slot = Some(slot);
@@ -183,16 +179,15 @@ impl Actor for SnapshotFetcher {
 }
 
 impl SnapshotFetcher {
-    fn request(&mut self, at_least: RaftIndex, mut sources: Vec<NodeId>, reply: SnapshotFetchReply) {
-        sources.retain(|source| *source != self.arguments.context.env.node);
-        sources.truncate(limits::TRANSFER_SOURCES_MAX);
-        if sources.is_empty() {
-            return reply.send(Err("there is no other node to copy from".into()));
+    fn request(&mut self, mut request: SnapshotFetchRequest) {
+        request.sources.retain(|source| *source != self.arguments.context.env.node);
+        request.sources.truncate(limits::TRANSFER_SOURCES_MAX);
+        if request.sources.is_empty() {
+            return request.reply.send(Err("there is no other node to copy from".into()));
         }
-        let request = SnapshotFetchRequest { at_least, sources, reply };
         match &mut self.running {
             None => self.start(request),
-            Some(running) if running.request.at_least >= at_least => running.request.reply = request.reply,
+            Some(running) if running.request.at_least >= request.at_least => running.request.reply = request.reply,
             Some(_) => self.waiting = Some(request),
         }
     }

@@ -36,7 +36,9 @@ use crate::runtime::supervision::{
 };
 use crate::shards::snapshotter::{ObsoleteSegments, SnapshotterMessage};
 use crate::shards::snapshotter_spec;
-use crate::shards::transfer::fetcher::{SnapshotFetchReply, SnapshotFetcherMessage, fetcher_address, fetcher_spec};
+use crate::shards::transfer::fetcher::{
+    SnapshotFetchReply, SnapshotFetchRequest, SnapshotFetcherMessage, fetcher_address, fetcher_spec,
+};
 
 pub(crate) const SHARD: ShardId = ShardId(2);
 pub(crate) const SOURCE: NodeId = NodeId(1);
@@ -240,8 +242,8 @@ pub(crate) fn verified_snapshot_index(disk: &LossyDisk) -> Option<RaftIndex> {
 fn fetch(node: &Node, at_least: u64, sources: &[NodeId]) -> oneshot::Receiver<Result<InstalledSnapshot, String>> {
     let (notify, told) = oneshot::channel();
     let reply = SnapshotFetchReply::new(move |outcome| drop(notify.send(outcome.map_err(|error| error.to_string()))));
-    let message = SnapshotFetcherMessage::Fetch { at_least: RaftIndex(at_least), sources: sources.to_vec(), reply };
-    fetcher_address(&node.context, SHARD).cast(message).unwrap();
+    let request = SnapshotFetchRequest { at_least: RaftIndex(at_least), sources: sources.to_vec(), reply };
+    fetcher_address(&node.context, SHARD).cast(SnapshotFetcherMessage::Fetch(request)).unwrap();
     told
 }
 
