@@ -42,13 +42,13 @@ use crate::context::registry::SharedRegistry;
 use crate::context::state::heads::{HeadLimits, HeadUsage};
 use crate::runtime::env::ExitReason;
 use crate::runtime::supervision::{
-    Actor, ActorError, ChildSpec, SelfRef, SupervisedChildren, SupervisorActor, SupervisorMessage,
+    Actor, ActorAddress, ActorError, ChildSpec, SelfRef, SupervisedChildren, SupervisorActor, SupervisorMessage,
 };
 use crate::shards::local_replicas::{LocalReplicaState, PersistedReplicaList};
 use crate::shards::replica::{ReplicaActor, ReplicaArguments};
-use crate::shards::scrubber::{scrubber_address, scrubber_spec};
+use crate::shards::scrubber::{GroupFiles, scrubber_spec};
 use crate::shards::sealer::Sealer;
-use crate::shards::snapshotter::{Snapshotter, SnapshotterArguments};
+use crate::shards::snapshotter::Snapshotter;
 use crate::shards::transfer::fetcher::fetcher_spec;
 use crate::shards::wal_writer::WalWriterMessage;
 
@@ -403,41 +403,32 @@ fn shard_spec(context: &NodeContext, group: ReplicaStartConfig) -> ChildSpec {
     let (context, dir) = (context.clone(), context.group_dirs.of(shard));
     ChildSpec::new::<SupervisorActor>(&address, context.env.knobs.isolated, move || {
         let dir = &dir;
-        let specs = vec![
+        vec![
             replica_spec(&context, group.clone(), dir),
             sealer_spec(&context, shard, dir),
             snapshotter_spec(&context, shard, dir),
             fetcher_spec(&context, shard, dir),
             scrubber_spec(&context, shard, dir),
             bundler::bundler_spec(&context, shard, dir),
-        ];
-        specs
+        ]
     })
 }
 
 fn sealer_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQueue) -> ChildSpec {
     let address = context.tree.register(&format!("{shard}/sealer"), Some(&shard.to_string()));
-    let (context, dir) = (context.clone(), dir.clone());
-    ChildSpec::new::<Sealer>(&address, context.env.knobs.isolated, move || {
-        let replica = context.state.shards().replica(shard).expect("every assigned shard has a replica address");
-        Sealer {
-            shard,
-            replica,
-            scrubber: scrubber_address(&context, shard),
-            dir: dir.clone(),
-            context: context.clone(),
-        }
-    })
+    let sealer = Sealer { shard, dir: dir.clone(), context: context.clone() };
+    ChildSpec::new::<Sealer>(&address, context.env.knobs.isolated, move || sealer.clone())
 }
 
 /// Returns the specification of the supervised actor that writes a Raft group's snapshots.
 pub fn snapshotter_spec(context: &NodeContext, shard: ShardId, dir: &GroupDirQueue) -> ChildSpec {
     let address = context.tree.register(&format!("{shard}/snapshotter"), Some(&shard.to_string()));
-    let (context, dir) = (context.clone(), dir.clone());
-    ChildSpec::new::<Snapshotter>(&address, context.env.knobs.isolated, move || {
-        let replica = context.state.shards().replica(shard).expect("every assigned shard has a replica address");
-        SnapshotterArguments { replica, dir: dir.clone(), context: context.clone() }
-    })
+    let arguments = GroupFiles { shard, dir: dir.clone(), context: context.clone() };
+    ChildSpec::new::<Snapshotter>(&address, context.env.knobs.isolated, move || arguments.clone())
+}
+
+fn replica_address(context: &NodeContext, shard: ShardId) -> ActorAddress<ReplicaMessage> {
+    context.state.shards().replica(shard).expect("every assigned shard has a replica address")
 }
 
 /// The configuration that a replica on this node starts with.
@@ -457,7 +448,7 @@ pub struct ReplicaStartConfig {
 /// Returns the specification of the supervised actor that runs a Raft group's local replica.
 pub fn replica_spec(context: &NodeContext, group: ReplicaStartConfig, dir: &GroupDirQueue) -> ChildSpec {
     let shard = group.shard;
-    let address = context.state.shards().replica(shard).expect("every assigned shard has a replica address");
+    let address = replica_address(context, shard);
     let (context, dir) = (context.clone(), dir.clone());
     ChildSpec::new::<ReplicaActor>(&address, context.env.knobs.isolated, move || {
         let parent = shard.to_string();

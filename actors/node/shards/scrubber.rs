@@ -77,7 +77,7 @@ pub enum FileCheckResult {
     NewSnapshotRequested,
 }
 
-/// The files of a group on this node, which its scrubber and its bundler work on.
+/// The files of a group on this node, which its scrubber, bundler and snapshotter work on.
 #[derive(Clone, Debug)]
 pub struct GroupFiles {
     pub shard: ShardId,

@@ -23,9 +23,10 @@ use crate::context::NodeContext;
 use crate::context::group_dir::GroupDirQueue;
 use crate::context::messages::ReplicaMessage;
 use crate::runtime::env::ThreadPoolKind;
-use crate::runtime::supervision::{Actor, ActorAddress, ActorError, SelfRef};
+use crate::runtime::supervision::{Actor, ActorError, SelfRef};
 use crate::shards::metrics::ShardMetrics;
-use crate::shards::scrubber::{ScrubberMessage, SuspectFile};
+use crate::shards::replica_address;
+use crate::shards::scrubber::{ScrubberMessage, SuspectFile, scrubber_address};
 use crate::shards::state_machine::{self, SealInput, StateMachineError, WrittenSegments};
 use crate::shards::transfer::blocks::{self, FetchedBlocks};
 
@@ -68,8 +69,6 @@ impl SealResultCache {
 #[derive(Clone, Debug)]
 pub struct Sealer {
     pub shard: ShardId,
-    pub replica: ActorAddress<ReplicaMessage>,
-    pub scrubber: ActorAddress<ScrubberMessage>,
     pub dir: GroupDirQueue,
     pub context: NodeContext,
 }
@@ -79,9 +78,10 @@ impl Actor for Sealer {
     type Arguments = Self;
 
     async fn pre_start(_: &SelfRef<SealerMessage>, arguments: Self) -> Result<Self, ActorError> {
+        let replica = replica_address(&arguments.context, arguments.shard);
         // Tell the replica to resend any job that was lost. A replica that is not running yet has none.
-        let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Segment));
-        let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Compaction));
+        let _ = replica.cast(ReplicaMessage::WorkerStarted(SealStage::Segment));
+        let _ = replica.cast(ReplicaMessage::WorkerStarted(SealStage::Compaction));
         Ok(arguments)
     }
 
@@ -127,8 +127,9 @@ impl Sealer {
                         log_compaction_failure(this.shard, &error);
                         // Report a damaged input segment to the scrubber for repair. If the scrubber is not running, it finds the damage
                         // soon after it starts.
+                        let scrubber = || scrubber_address(&this.context, this.shard);
                         error.damaged_offset().inspect(|offset| {
-                            drop(this.scrubber.cast(ScrubberMessage::Check(SuspectFile::Segment(*offset))))
+                            drop(scrubber().cast(ScrubberMessage::Check(SuspectFile::Segment(*offset))))
                         })
                     });
                 ReplicaMessage::CompactionEnded { through, result }

@@ -19,11 +19,11 @@ use millpond_core::storage::cleanup;
 use millpond_core::storage::disk::Disk;
 use tokio::task::JoinHandle;
 
-use crate::context::NodeContext;
-use crate::context::group_dir::GroupDirQueue;
+use super::replica_address;
+use super::scrubber::GroupFiles;
 use crate::context::messages::ReplicaMessage;
 use crate::runtime::env::ThreadPoolKind;
-use crate::runtime::supervision::{Actor, ActorAddress, ActorError, SelfRef};
+use crate::runtime::supervision::{Actor, ActorError, SelfRef};
 use crate::shards::state_machine::{SealInput, SegmentManifest, StateMachineError};
 
 #[derive(Debug)]
@@ -41,10 +41,9 @@ pub enum SnapshotterMessage {
         reply: SelfRef<ReplicaMessage>,
     },
     /// Deletes segments that a durable snapshot no longer lists.
-    Remove { shard: ShardId, obsolete: ObsoleteSegments },
+    Remove(ObsoleteSegments),
     /// An attempt to delete obsolete segment files has ended.
     Removed {
-        shard: ShardId,
         obsolete: ObsoleteSegments,
         /// The number of files that remain because a peer is still fetching them.
         left: Result<usize, StateMachineError>,
@@ -81,26 +80,20 @@ impl ObsoleteSegments {
 }
 
 #[derive(Debug)]
-pub struct SnapshotterArguments {
-    pub replica: ActorAddress<ReplicaMessage>,
-    pub dir: GroupDirQueue,
-    pub context: NodeContext,
-}
-
-#[derive(Debug)]
 pub struct Snapshotter {
-    arguments: SnapshotterArguments,
+    arguments: GroupFiles,
     /// The obsolete segments whose deletion is waiting to be retried, and the retry timer.
     retry: Option<(ObsoleteSegments, JoinHandle<()>)>,
 }
 
 impl Actor for Snapshotter {
     type Message = SnapshotterMessage;
-    type Arguments = SnapshotterArguments;
+    type Arguments = GroupFiles;
 
-    async fn pre_start(_: &SelfRef<SnapshotterMessage>, arguments: SnapshotterArguments) -> Result<Self, ActorError> {
+    async fn pre_start(_: &SelfRef<SnapshotterMessage>, arguments: GroupFiles) -> Result<Self, ActorError> {
         // Tell the replica to resend any job that was lost. A replica that is not running yet has none.
-        let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Snapshot));
+        let _ = replica_address(&arguments.context, arguments.shard)
+            .cast(ReplicaMessage::WorkerStarted(SealStage::Snapshot));
         Ok(Self { arguments, retry: None })
     }
 
@@ -109,7 +102,8 @@ impl Actor for Snapshotter {
         myself: &SelfRef<SnapshotterMessage>,
         message: SnapshotterMessage,
     ) -> Result<(), ActorError> {
-        let disk = Arc::clone(&self.arguments.context.env.disk);
+        let GroupFiles { shard, ref dir, ref context } = self.arguments;
+        let disk = Arc::clone(&context.env.disk);
         match message {
             SnapshotterMessage::Write { work, manifest, replaced, members, reply } => {
                 myself.detail("snapshot through", work.through());
@@ -120,27 +114,21 @@ impl Actor for Snapshotter {
                     let outcome = work.write_snapshot(&disk, manifest, &members);
                     if outcome.is_ok() && obsolete != ObsoleteSegments::default() {
                         // A failed send is harmless: the replica deletes obsolete segment files at its next start.
-                        let _ = myself.cast(SnapshotterMessage::Remove { shard: work.shard(), obsolete });
+                        let _ = myself.cast(SnapshotterMessage::Remove(obsolete));
                     }
                     ReplicaMessage::SnapshotWritten { through, outcome }
                 };
-                self.arguments.dir.run(
-                    &self.arguments.context.env,
-                    ThreadPoolKind::Snapshot,
-                    &reply,
-                    "writing a snapshot",
-                    write,
-                );
+                dir.run(&context.env, ThreadPoolKind::Snapshot, &reply, "writing a snapshot", write);
             }
-            SnapshotterMessage::Remove { shard, obsolete } => {
+            SnapshotterMessage::Remove(obsolete) => {
                 let removed = move || {
                     let left = obsolete.remove(&*disk, shard);
-                    SnapshotterMessage::Removed { shard, obsolete, left }
+                    SnapshotterMessage::Removed { obsolete, left }
                 };
                 let panicked = SnapshotterMessage::WorkPanicked("removing segments");
-                self.arguments.dir.run_for(&self.arguments.context.env, myself, panicked, removed);
+                dir.run_for(&context.env, myself, panicked, removed);
             }
-            SnapshotterMessage::Removed { shard, obsolete, left } => self.removed(myself, shard, obsolete, left),
+            SnapshotterMessage::Removed { obsolete, left } => self.removed(myself, obsolete, left),
             SnapshotterMessage::WorkPanicked(what) => return Err(format!("{what} panicked on a worker thread").into()),
         }
         Ok(())
@@ -153,10 +141,10 @@ impl Snapshotter {
     fn removed(
         &mut self,
         myself: &SelfRef<SnapshotterMessage>,
-        shard: ShardId,
         obsolete: ObsoleteSegments,
         left: Result<usize, StateMachineError>,
     ) {
+        let GroupFiles { shard, ref context, .. } = self.arguments;
         if let Err(error) = &left {
             tracing::warn!(%shard, %error, "cannot delete obsolete segments; will retry");
         }
@@ -164,7 +152,6 @@ impl Snapshotter {
             return;
         }
         // A lease outlasts its transfer, and this node stores nothing until it has room.
-        let context = &self.arguments.context;
         let is_revoked =
             context.state.disk().check_space().is_err() && context.transfers.leases().revoke_transfers(shard);
         let delay = if is_revoked { Duration::ZERO } else { limits::LEASED_RETRY };
@@ -173,7 +160,7 @@ impl Snapshotter {
             timer.abort();
             obsolete.union(waiting)
         });
-        let message = SnapshotterMessage::Remove { shard, obsolete: obsolete.clone() };
+        let message = SnapshotterMessage::Remove(obsolete.clone());
         self.retry = Some((obsolete, myself.cast_after(delay, message)));
     }
 }

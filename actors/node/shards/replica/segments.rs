@@ -311,8 +311,7 @@ impl ReplicaActor {
     pub(super) fn remove_files_below(&self, first: Offset) {
         let obsolete = ObsoleteSegments::new(first, BTreeSet::new());
         // If the snapshotter is not running, the next snapshot repeats this.
-        let _ =
-            self.arguments.snapshotter.cast(SnapshotterMessage::Remove { shard: self.arguments.group.shard, obsolete });
+        let _ = self.arguments.snapshotter.cast(SnapshotterMessage::Remove(obsolete));
     }
 
     /// Tells the bundler that segments may have become ready to be bundled.

@@ -389,7 +389,7 @@ async fn an_obsolete_segment_is_deleted_once_its_lease_ends() {
     stored.snapshot.segments.pop();
     snapshot::write(&source.disk, &stored.snapshot, &stored.conf).unwrap();
     let snapshotter = source.context.tree.register::<SnapshotterMessage>("shard-2/snapshotter", Some("shard-2"));
-    let remove = |obsolete| snapshotter.cast(SnapshotterMessage::Remove { shard: SHARD, obsolete }).unwrap();
+    let remove = |obsolete| snapshotter.cast(SnapshotterMessage::Remove(obsolete)).unwrap();
     remove(ObsoleteSegments::new(segments[1].from, BTreeSet::new()));
     remove(ObsoleteSegments::new(Offset(0), segments[1..].iter().map(SegmentMeta::offsets).collect()));
     tokio::time::sleep(limits::TRANSFER_LEASE / 2).await;
