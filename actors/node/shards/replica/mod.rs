@@ -366,25 +366,22 @@ impl ReplicaActor {
     }
 
     fn received(&mut self, from: NodeId, bytes: &Bytes) -> Result<(), ActorError> {
-        let message = RaftMessage::decode(bytes).inspect(|message| {
-            self.recency.observe(message);
-            self.voter_change.hear(message.from);
-        });
-        if let Ok(RaftMessage { from: id, .. }) = &message
-            && !self.locations.contains_key(id)
-        {
+        let message = match RaftMessage::decode(bytes) {
+            Ok(message) => message,
+            Err(error) => {
+                tracing::warn!(shard = %self.arguments.group.shard, %error, "dropping a Raft message that cannot be decoded");
+                return Ok(());
+            }
+        };
+        self.recency.observe(&message);
+        self.voter_change.hear(message.from);
+        if !self.locations.contains_key(&message.from) {
             if self.learned_locations.len() >= limits::MEMBERS_MAX {
                 self.learned_locations.pop_first();
             }
-            self.learned_locations.insert(*id, from);
+            self.learned_locations.insert(message.from, from);
         }
-        match message {
-            Ok(message) => self.admit(message).map_or(Ok(()), |message| self.advance(Event::Receive(message))),
-            Err(error) => {
-                tracing::warn!(shard = %self.arguments.group.shard, %error, "dropping a Raft message that cannot be decoded");
-                Ok(())
-            }
-        }
+        self.admit(message).map_or(Ok(()), |message| self.advance(Event::Receive(message)))
     }
 
     fn persisted(&mut self, number: u64) -> Result<(), ActorError> {
