@@ -158,9 +158,8 @@ impl SupervisedChildren {
     /// If a removed child with the same name is still stopping, the start waits for it. If such a child is running, this does nothing.
     pub fn add(&mut self, spec: ChildSpec) {
         if let Some(child) = self.children.get_mut(spec.record.name()) {
-            match &mut child.phase {
-                ChildPhase::Stopping(_, next) => *next = Some(spec),
-                ChildPhase::Starting(_) | ChildPhase::Running(_) => {}
+            if let ChildPhase::Stopping(_, next) = &mut child.phase {
+                *next = Some(spec);
             }
             return;
         }
@@ -242,13 +241,9 @@ impl SupervisedChildren {
         match result.outcome {
             Ok(cell) => {
                 child.phase = ChildPhase::Running(cell.clone());
-                match self.early_exits.iter().position(|(ended, _)| *ended == cell) {
-                    Some(at) => {
-                        let reason = self.early_exits.remove(at).map(|(_, reason)| reason);
-                        self.on_exit(&result.child, reason.unwrap_or_default())
-                    }
-                    None => Ok(()),
-                }
+                let at = self.early_exits.iter().position(|(ended, _)| *ended == cell);
+                let exit = at.and_then(|at| self.early_exits.remove(at));
+                exit.map_or(Ok(()), |(_, reason)| self.on_exit(&result.child, reason))
             }
             Err(error) => self.on_exit(&result.child, start_reason(&error)),
         }
@@ -285,9 +280,8 @@ impl SupervisedChildren {
     fn on_stopped(&mut self, name: &Arc<str>, reason: &str) {
         let Some(child) = self.children.remove(name) else { return };
         child.spec.record.record_exit(reason, ActorState::Stopped);
-        match child.phase {
-            ChildPhase::Stopping(_, Some(next)) => self.add(next),
-            ChildPhase::Stopping(_, None) | ChildPhase::Starting(_) | ChildPhase::Running(_) => {}
+        if let ChildPhase::Stopping(_, Some(next)) = child.phase {
+            self.add(next);
         }
     }
 
