@@ -106,11 +106,6 @@ impl<M: Send + 'static> CurrentMailboxHolder<M> {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Tells the actor to panic. Returns whether it was running.
-    fn crash(&self) -> bool {
-        self.mailbox().is_some_and(|mailbox| mailbox.send(MailboxEnvelope::Crash).is_ok())
-    }
-
     pub(super) fn occupy(self: &Arc<Self>, actor: ActorRef<MailboxEnvelope>) -> SelfRef<M> {
         let (incarnation, counters) = self.record.begin_incarnation();
         let mailbox = Mailbox { actor, counters, incarnation };
@@ -125,6 +120,18 @@ impl<M: Send + 'static> CurrentMailboxHolder<M> {
         }
         drop(current);
         self.record.mark_stopped(incarnation);
+    }
+}
+
+/// A [`CurrentMailboxHolder`] of any message type.
+pub(super) trait AnyMailboxHolder: Any + Send + Sync {
+    /// Tells the actor to panic. Returns whether it was running.
+    fn crash(&self) -> bool;
+}
+
+impl<M: Send + 'static> AnyMailboxHolder for CurrentMailboxHolder<M> {
+    fn crash(&self) -> bool {
+        self.mailbox().is_some_and(|mailbox| mailbox.send(MailboxEnvelope::Crash).is_ok())
     }
 }
 
@@ -148,12 +155,6 @@ impl<M: Send + 'static> fmt::Debug for ActorAddress<M> {
 impl<M: Send + 'static> ActorAddress<M> {
     pub(crate) fn new(slot: Arc<CurrentMailboxHolder<M>>) -> Self {
         Self { slot }
-    }
-
-    /// Returns the type-erased holder of the actor's mailbox, and a function that makes the actor panic.
-    pub(crate) fn erased(&self) -> (Arc<dyn Any + Send + Sync>, impl Fn() -> bool + Send + Sync + 'static) {
-        let slot = Arc::clone(&self.slot);
-        (Arc::clone(&self.slot) as Arc<dyn Any + Send + Sync>, move || slot.crash())
     }
 
     pub(super) fn slot(&self) -> &Arc<CurrentMailboxHolder<M>> {

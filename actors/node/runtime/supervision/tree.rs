@@ -14,7 +14,7 @@ use millpond_core::id::{BootId, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::address::{ActorAddress, CurrentMailboxHolder};
+use super::address::{ActorAddress, AnyMailboxHolder, CurrentMailboxHolder};
 use super::history::NodeEventHistory;
 use super::record::{ActorRecord, ActorRow, lock_unpoisoned, seconds_between};
 use crate::runtime::clock::Clock;
@@ -25,8 +25,6 @@ pub const ROOT: &str = "node";
 
 /// The maximum number of suggestions for an unknown actor name.
 const SUGGESTIONS_MAX: usize = 5;
-
-type PanicInjector = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// The node that a supervision tree belongs to.
 #[derive(Clone, Debug)]
@@ -57,11 +55,10 @@ struct TreeEntries {
     registered: u64,
 }
 
-/// An actor in the supervision tree: its status record, its type-erased mailbox holder and a function that makes it panic.
+/// An actor in the supervision tree: its status record and its type-erased mailbox holder.
 struct TreeEntry {
     record: Arc<ActorRecord>,
-    slot: Option<Arc<dyn Any + Send + Sync>>,
-    crash: Option<PanicInjector>,
+    slot: Option<Arc<dyn AnyMailboxHolder>>,
     order: u64,
 }
 
@@ -114,16 +111,15 @@ impl SupervisionTreeHandle {
     pub fn register<M: Send + 'static>(&self, name: &str, parent: Option<&str>) -> ActorAddress<M> {
         let mut entries = lock_unpoisoned(&self.0.entries);
         if let Some(entry) = entries.by_name.get(name) {
-            let slot = entry.slot.clone().and_then(|slot| slot.downcast().ok());
+            let slot = entry.slot.clone().and_then(|slot| (slot as Arc<dyn Any + Send + Sync>).downcast().ok());
             return ActorAddress::new(
                 slot.unwrap_or_else(|| panic!("{name} is registered with a different message type")),
             );
         }
         let record = Arc::new(self.record(name, parent));
-        let address = ActorAddress::new(Arc::new(CurrentMailboxHolder::<M>::new(Arc::clone(&record))));
-        let (slot, crash) = address.erased();
-        entries.insert(record, Some(slot), Some(Box::new(crash)));
-        address
+        let slot = Arc::new(CurrentMailboxHolder::<M>::new(Arc::clone(&record)));
+        entries.insert(record, Some(Arc::clone(&slot) as Arc<dyn AnyMailboxHolder>));
+        ActorAddress::new(slot)
     }
 
     /// Returns the record of a plain ractor actor, which has no [`ActorAddress`], registering it on first use.
@@ -133,7 +129,7 @@ impl SupervisionTreeHandle {
             return Arc::clone(&entry.record);
         }
         let record = Arc::new(self.record(name, parent));
-        entries.insert(Arc::clone(&record), None, None);
+        entries.insert(Arc::clone(&record), None);
         record
     }
 
@@ -162,7 +158,7 @@ impl SupervisionTreeHandle {
             let near = near(name, entries.by_name.keys().map(|name| &**name));
             return Err(CrashRequestError::Unknown { name: name.to_owned(), near });
         };
-        if entry.crash.as_ref().is_some_and(|crash| crash()) {
+        if entry.slot.as_ref().is_some_and(|slot| slot.crash()) {
             tracing::warn!(actor = name, "injecting a panic");
             return Ok(());
         }
@@ -216,14 +212,9 @@ impl SupervisionTreeHandle {
 }
 
 impl TreeEntries {
-    fn insert(
-        &mut self,
-        record: Arc<ActorRecord>,
-        slot: Option<Arc<dyn Any + Send + Sync>>,
-        crash: Option<PanicInjector>,
-    ) {
+    fn insert(&mut self, record: Arc<ActorRecord>, slot: Option<Arc<dyn AnyMailboxHolder>>) {
         let name = Arc::clone(&record.name);
-        self.by_name.insert(name, TreeEntry { record, slot, crash, order: self.registered });
+        self.by_name.insert(name, TreeEntry { record, slot, order: self.registered });
         self.registered += 1;
     }
 }
