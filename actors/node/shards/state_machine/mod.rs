@@ -147,6 +147,11 @@ impl StateMachine {
         Ok((Self::Shard(state_machine), origin))
     }
 
+    /// Returns `None` for the metadata group.
+    fn as_shard(&self) -> Option<&Shard> {
+        if let Self::Shard(state_machine) = self { Some(&state_machine.shard) } else { None }
+    }
+
     /// Returns the index of the last applied entry.
     pub fn applied(&self) -> RaftIndex {
         match self {
@@ -159,7 +164,7 @@ impl StateMachine {
     pub fn progress(&self, is_leader: bool, term: Term) -> ReplicaProgress {
         let common =
             ReplicaProgress { is_leader, applied: self.applied(), sealed: self.sealed(), ..Default::default() };
-        let Self::Shard(ShardStateMachine { shard, .. }) = self else { return common };
+        let Some(shard) = self.as_shard() else { return common };
         ReplicaProgress {
             applied_current_term: shard.applied_term() == term,
             first_offset: shard.first_offset(),
@@ -205,48 +210,33 @@ impl StateMachine {
 
     /// Returns the offset of the next record to be stored.
     pub fn next_offset(&self) -> Offset {
-        match self {
-            Self::Shard(state_machine) => state_machine.shard.next_offset(),
-            Self::Metadata(_) => Offset(0),
-        }
+        self.as_shard().map_or(Offset(0), Shard::next_offset)
     }
 
     /// Returns the size of the applied records that are not yet in a durable segment.
     pub fn head(&self) -> HeadSize {
-        match self {
-            Self::Shard(state_machine) => state_machine.shard.head(),
-            Self::Metadata(_) => HeadSize::default(),
-        }
+        self.as_shard().map(Shard::head).unwrap_or_default()
     }
 
     /// Returns the size of the head's records that are not being written to a segment yet.
     pub fn unsealed(&self) -> HeadSize {
-        match self {
-            Self::Shard(state_machine) => state_machine.shard.unsealed(),
-            Self::Metadata(_) => HeadSize::default(),
-        }
+        self.as_shard().map(Shard::unsealed).unwrap_or_default()
     }
 
     /// See [`Shard::has_too_many_claims`].
     pub fn has_too_many_claims(&self) -> bool {
-        matches!(self, Self::Shard(state_machine) if state_machine.shard.has_too_many_claims())
+        self.as_shard().is_some_and(Shard::has_too_many_claims)
     }
 
     /// Returns the number of idempotency keys and their memory use in bytes.
     pub fn keys(&self) -> (u64, u64) {
-        match self {
-            Self::Shard(state_machine) => (state_machine.shard.keys() as u64, state_machine.shard.keys_memory()),
-            Self::Metadata(_) => (0, 0),
-        }
+        self.as_shard().map_or((0, 0), |shard| (shard.keys() as u64, shard.keys_memory()))
     }
 
     /// Returns the index up to which Raft entries may be evicted from memory, because the shard's in-memory records no longer point into
     /// their payloads.
     pub fn evictable_through(&self) -> RaftIndex {
-        match self {
-            Self::Shard(state_machine) => state_machine.shard.evictable_through(),
-            Self::Metadata(_) => RaftIndex(0),
-        }
+        self.as_shard().map_or(RaftIndex(0), Shard::evictable_through)
     }
 
     /// Returns the number of the shard's durable segments.
