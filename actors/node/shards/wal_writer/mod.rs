@@ -104,8 +104,6 @@ enum WalReply {
 }
 
 pub struct WalWriterArguments {
-    /// The WAL, recovered and synced.
-    pub wal: Wal,
     pub env: Env,
     /// Used to publish the disk space status.
     pub node_state: NodeState,
@@ -126,33 +124,18 @@ pub struct WalWriter {
     /// Whether to run WAL maintenance even with nothing to write, because the disk was full and may have free space again.
     needs_space_check: bool,
     newest: BTreeMap<ShardId, Incarnation>,
-    env: Env,
-    node_state: NodeState,
-    on_sync: Box<dyn Fn(Duration) + Send + Sync>,
-    metrics: Arc<WalMetrics>,
+    arguments: WalWriterArguments,
 }
 
 impl Actor for WalWriter {
     type Message = WalWriterMessage;
-    type Arguments = WalWriterArguments;
+    /// The WAL must be recovered and synced.
+    type Arguments = (Wal, WalWriterArguments);
 
-    async fn pre_start(_: &SelfRef<WalWriterMessage>, arguments: WalWriterArguments) -> Result<Self, ActorError> {
-        let WalWriterArguments { wal, env, node_state, on_sync, metrics } = arguments;
+    async fn pre_start(_: &SelfRef<WalWriterMessage>, (wal, arguments): Self::Arguments) -> Result<Self, ActorError> {
         let (waiting, deferred, newest) = (VecDeque::new(), VecDeque::new(), BTreeMap::new());
-        let (retry_scheduled, needs_space_check) = (false, false);
         let wal = Some(wal);
-        Ok(Self {
-            wal,
-            waiting,
-            deferred,
-            retry_scheduled,
-            needs_space_check,
-            newest,
-            env,
-            node_state,
-            on_sync,
-            metrics,
-        })
+        Ok(Self { wal, waiting, deferred, retry_scheduled: false, needs_space_check: false, newest, arguments })
     }
 
     async fn handle(
@@ -193,7 +176,7 @@ impl WalWriter {
         let Some(mut wal) = self.wal.take() else { return };
         self.needs_space_check = false;
         let group = self.take_group();
-        let node_state = self.node_state.clone();
+        let node_state = self.arguments.node_state.clone();
         node_state.health().begin_sync(SyncSource::Wal, allowance(&group));
         let work = myself.job(move || {
             let started = Instant::now();
@@ -201,7 +184,7 @@ impl WalWriter {
             node_state.health().end_sync(SyncSource::Wal);
             WalWriterMessage::Committed(Box::new(FinishedGroupCommit { wal, outcome, elapsed: started.elapsed() }))
         });
-        self.env.blocking.run(ThreadPoolKind::Wal, work);
+        self.arguments.env.blocking.run(ThreadPoolKind::Wal, work);
     }
 
     /// Takes the messages for the next group commit, in order, up to the group size limit. A single larger message is allowed.
@@ -210,7 +193,7 @@ impl WalWriter {
         let mut bytes = 0;
         while let Some(message) = self.waiting.pop_front() {
             let size = estimated_bytes(&message);
-            if !group.is_empty() && bytes + size > self.env.knobs.group_bytes_max {
+            if !group.is_empty() && bytes + size > self.arguments.env.knobs.group_bytes_max {
                 self.waiting.push_front(message);
                 break;
             }
@@ -250,14 +233,14 @@ impl WalWriter {
         let group = match committed.outcome {
             Ok(group) => group,
             Err(error) => {
-                self.env.halt.halt(ExitReason::Wal, &format!("cannot write the WAL: {error}"));
+                self.arguments.env.halt.halt(ExitReason::Wal, &format!("cannot write the WAL: {error}"));
                 return;
             }
         };
         self.wal = Some(committed.wal);
-        self.metrics.wal_committed(group.bytes, committed.elapsed, group.wal_bytes);
+        self.arguments.metrics.wal_committed(group.bytes, committed.elapsed, group.wal_bytes);
         if group.bytes > 0 {
-            (self.on_sync)(committed.elapsed);
+            (self.arguments.on_sync)(committed.elapsed);
         }
         for (replica, shard, incarnation, wal_reply) in group.replies {
             if self.newest.get(&shard).is_some_and(|newest| incarnation < *newest) {
@@ -280,12 +263,12 @@ impl WalWriter {
             drop(myself.cast_after(limits::DISK_FULL_RETRY, WalWriterMessage::Retry));
         }
         for shard in group.pinning {
-            if let Some(replica) = self.node_state.shards().replica(shard) {
+            if let Some(replica) = self.arguments.node_state.shards().replica(shard) {
                 let _ = replica.cast(ReplicaMessage::Seal { force_trim: group.must_trim });
             }
         }
         if let Some(free_bytes) = group.disk_space {
-            self.node_state.disk().set_space(free_bytes);
+            self.arguments.node_state.disk().set_space(free_bytes);
         }
     }
 }

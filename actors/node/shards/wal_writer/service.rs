@@ -14,7 +14,7 @@ pub fn service(context: &NodeContext, wal: Wal) -> NodeService {
     let (env, node_state, metrics) = (context.env.clone(), context.state.clone(), context.metrics.of::<WalMetrics>());
     let transfers = context.transfers.clone();
     let on_sync = Box::new(move |latency| transfers.record_wal_sync(latency));
-    let arguments = Mutex::new(Some(WalWriterArguments { wal, env, node_state, on_sync, metrics }));
+    let arguments = Mutex::new(Some((wal, WalWriterArguments { env, node_state, on_sync, metrics })));
     NodeService::new("log-writer").child(ChildSpec::new::<WalWriter>(
         &context.log_writer,
         RestartPolicy::NEVER,
