@@ -56,3 +56,30 @@ async fn the_records_of_a_release_are_tiered_and_deleted_only_after_the_upgrade(
     world.run(&["delete", "status", &id, "--wait", "--node", &node]).await;
     assert_eq!(world.sorted_lines(STREAM).await, ["kept"]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
+async fn a_renamed_copy_from_before_the_first_upload_does_not_take_the_tier_over() {
+    let (old, tier) = (Release::by_commit("9c04e4d").binary(), tempfile::tempdir().unwrap());
+    let mut world = TestCluster::start_with(&old, |plan| plan.shards = 1).await;
+    let (backup, node) = (format!("file://{}", world.dir.path().join("backup").display()), world.url(1));
+    world.run(&["backup", "run", &backup, "--node", &node]).await;
+    let file = world.dir.path().join("cluster.toml");
+    let renamed = std::fs::read_to_string(&file).unwrap().replacen("name = \"", "name = \"staging-", 1);
+    std::fs::write(&file, format!("{renamed}\n[tier]\nurl = \"file://{}\"\n", tier.path().display())).unwrap();
+    for id in 1..=3 {
+        world.cluster.node(id).kill().unwrap();
+        this_build().clone_into(&mut world.cluster.node(id).executable);
+    }
+    world.start_all().await;
+    wait_until("the upgrade is finished", WAIT_TIMEOUT, async || {
+        let output = world.command(&["upgrade", "finish", "--node", &node]).await;
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    })
+    .await;
+    wait_until("the status names the cause", WAIT_TIMEOUT, async || {
+        let status = world.run(&["status", "--node", &node]).await;
+        if status.contains("it belongs to the cluster") { Ok(()) } else { Err(status) }
+    })
+    .await;
+}

@@ -290,7 +290,7 @@ pub(crate) async fn reserve_for_original(context: &NodeContext) -> Result<(), Ow
     for writer in known.iter().flat_map(|it| BackupLocation::of_members(&cluster, &it.url)) {
         writer.ownership(context).reserve_for(&original.name).await?;
     }
-    if context.tier.recorded_url().is_some() {
+    if context.tier.url().is_some() {
         Ownership::of_tier(context).reserve_for(&original.name).await?;
     }
     Ok(())
