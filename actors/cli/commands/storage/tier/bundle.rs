@@ -162,7 +162,22 @@ impl Stores {
             return Ok(Some(verified));
         }
         let Some(backups) = &self.backups else { return Ok(None) };
-        Ok(unless_damaged(backups.segment(&BackupSegmentEntry::from(meta)).await)?.and_then(verify))
+        let entry = BackupSegmentEntry::from(meta);
+        let read = backups.segment(&entry).await;
+        let is_absent = matches!(read, Err(BackupStoreError::Missing { .. }));
+        let verified = unless_damaged(read)?.and_then(verify);
+        if verified.is_none() && !is_absent {
+            eprintln!(
+                "warning: the backups' copy of {} is damaged; replace segments/{} from a copy of that store",
+                meta.name(),
+                entry.object()
+            );
+            // This keeps the next backup from reusing it. The store may be read-only.
+            if !self.is_dry_run {
+                drop(backups.mark_damaged(&entry).await);
+            }
+        }
+        Ok(verified)
     }
 
     /// Finds the bundle's segments among its surviving objects and in the backups, newest first. Returns them and the index.
