@@ -299,7 +299,10 @@ async fn a_restore_obeys_an_open_delete_of_its_target_and_saves_it_in_the_store_
     let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
     source.world = TestCluster::start(1, "").await;
     let (request, backups) = (source.delete_marked().await, url(&source.path("backups")));
-    run_ok(&["restore", "--from", &backups, "--to", &source.world.url(1)], &[]).await;
+    let restore = ["restore", "--from", &backups, "--to", &source.world.url(1), "--later-deletes", "apply"];
+    let refused = run_failing(&restore[..5], &[]).await;
+    assert!(refused.contains("does not bring them back") && refused.contains(&request), "{refused}");
+    run_ok(&restore, &[]).await;
     assert_eq!(records_of(&source.world, "api").await, unmarked(&original));
 
     source.wait_for_saved_requests(1).await;

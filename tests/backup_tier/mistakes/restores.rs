@@ -293,7 +293,8 @@ async fn a_repeated_restore_still_names_a_delete_that_its_target_made_meanwhile(
     let request = source.delete_marked().await;
     assert!(!format!("{:?}", source.world.command(&restore).await).contains(&request));
     source.world.forget_restore_progress().await;
-    assert!(run_failing(&restore, &[]).await.contains(&request));
+    let resumed = run_failing(&[&restore[..], &["--later-deletes", "apply"]].concat(), &[]).await;
+    assert!(resumed.contains("were made after the restore began") && resumed.contains(&request), "{resumed}");
     assert!(format!("{:?}", source.world.command(&restore).await).contains(&request));
 }
 
@@ -361,4 +362,35 @@ async fn a_restore_does_not_put_the_records_of_two_days_in_one_segment() {
     run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &target.url(1)], &[]).await;
     let second_day = format!("{:020}-{:020}.blocks", 2 * EACH + 1, 4 * EACH);
     assert_eq!(files(&target.cluster.nodes[0].data.join("shards"), &second_day).len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_earlier_backup_does_not_pass_for_the_latest_if_that_is_unreadable() {
+    let mut source = Source::start(1, "1h").await;
+    let ((first, _), store) = (source.back_up(1, "backups").await, url(&source.path("backups")));
+    // Ids order backups only to the second.
+    let mut later = Vec::new();
+    for _ in 0..2 {
+        let floor = later.last().unwrap_or(&first).clone();
+        let next = wait_until("a backup has a later id", WAIT_TIMEOUT, async || {
+            Some(source.back_up(1, "backups").await.0).filter(|id| id[..16] > floor[..16]).ok_or_else(String::new)
+        });
+        later.push(next.await);
+        source.world = TestCluster::start(1, "").await;
+    }
+    fs::write(source.path(&format!("backups/backups/{}.json", later[0])), "cut").unwrap();
+    let refused = run_failing(&["restore", "--from", &store, "--to", &source.world.url(1)], &[]).await;
+    assert!(refused.contains(&format!("backup {} cannot be read, and may be the latest", later[0])), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repair_names_and_marks_a_damaged_object_of_the_backups() {
+    let source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    fs::remove_file(files(&source.path("tier"), ".blocks").remove(0)).unwrap();
+    files(&source.path("backups/segments"), "").iter().for_each(|segment| flip_a_bit(segment));
+    let [tier, backups] = ["tier", "backups"].map(|name| url(&source.path(name)));
+    let lost = run_failing(&["tier", "repair", &tier, "--node", &source.world.url(1), "--from", &backups], &[]).await;
+    assert!(lost.contains("from a copy of that store"), "{lost}");
+    assert_eq!(files(&source.path("backups/damaged"), "").len(), 1);
 }

@@ -17,14 +17,17 @@ pub(super) async fn unambiguous(
     newest: BackupManifest,
     target: ClusterId,
 ) -> Result<BackupManifest> {
-    let mut candidates = BTreeMap::<_, BackupManifest>::new();
+    let (mut candidates, mut unreadable) = (BTreeMap::<_, BackupManifest>::new(), None);
     for id in store.backups().await? {
         match store.manifest(&id).await {
             // Ids order backups only to the second.
             Ok(manifest) if candidates.get(&manifest.cluster()).is_some_and(|known| known.began > manifest.began) => {}
             Ok(manifest) => drop(candidates.insert(manifest.cluster(), manifest)),
             Err(BackupStoreError::Missing { .. }) => {}
-            Err(error @ BackupStoreError::Content { .. }) => eprintln!("warning: {error}"),
+            Err(error @ BackupStoreError::Content { .. }) => {
+                eprintln!("warning: {error}");
+                unreadable = Some(id);
+            }
             Err(error) => return Err(error.into()),
         }
     }
@@ -41,6 +44,12 @@ pub(super) async fn unambiguous(
     );
     if candidates.len() <= 1 {
         let chosen = candidates.into_values().next().unwrap_or(newest);
+        if let Some(id) = unreadable.filter(|id| *id > chosen.id) {
+            bail!(
+                "backup {id} cannot be read, and may be the latest; to restore the one before, pass --backup {}",
+                chosen.id
+            );
+        }
         ensure!(
             !chosen.is_from_future(now()) || store.backups().await?.len() == 1,
             "backup {} is dated in the future, so it may not be the newest; check this host's clock, or name a backup with --backup",

@@ -107,6 +107,21 @@ impl<'a> Requests<'a> {
         Ok(())
     }
 
+    /// Fails if the target has a request that can still be cancelled, unless the operator has chosen to apply it.
+    pub(super) fn check_final(&self, choice: Option<LaterDeletes>) -> Result<()> {
+        let open: Vec<_> = self.target.iter().filter(|own| !own.is_final).map(SavedDelete::summary).collect();
+        let why = "the restore leaves out the records of these delete requests, and cancelling one later does not bring them back";
+        ensure!(
+            open.is_empty() || choice.is_some(),
+            "{why}. Cancel them now, or pass `--later-deletes apply`:\n{}",
+            open.join("\n")
+        );
+        if !open.is_empty() {
+            eprintln!("warning: {why}:\n{}", open.join("\n"));
+        }
+        Ok(())
+    }
+
     /// Returns the ids of the requests that the restore obeys, and the records that they delete.
     pub(super) fn compile(&self, choice: Option<LaterDeletes>) -> Result<(BTreeSet<String>, Vec<Arc<Deletion>>)> {
         let source = self.source.iter().map(|saved| saved.clone().for_backup(self.manifest.ended));

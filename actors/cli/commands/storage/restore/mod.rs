@@ -147,6 +147,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         }
     };
     if !progress.finished {
+        requests.check_final(args.later_deletes)?;
         deletes::warn_of_cancelled(&progress, &ids);
     }
     progress.deletes.retain(|id| ids.contains(id));
