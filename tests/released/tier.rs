@@ -77,9 +77,17 @@ async fn a_renamed_copy_from_before_the_first_upload_does_not_take_the_tier_over
         if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
     })
     .await;
-    wait_until("the status names the cause", WAIT_TIMEOUT, async || {
-        let status = world.run(&["status", "--node", &node]).await;
-        if status.contains("it belongs to the cluster") { Ok(()) } else { Err(status) }
+    // A shard's new leader sweeps at once.
+    for id in 1..=3 {
+        world.cluster.node(id).kill().unwrap();
+    }
+    world.start_all().await;
+    wait_until("the sweep is refused", WAIT_TIMEOUT, async || {
+        let mut statuses = String::new();
+        for id in 1..=3 {
+            statuses += &world.get(id, "/api/v1/status").await.text();
+        }
+        if statuses.contains("it belongs to the cluster") { Ok(()) } else { Err(statuses) }
     })
     .await;
 }
