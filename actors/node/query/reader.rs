@@ -554,9 +554,9 @@ pub(super) async fn run_in_slice<T: Send + 'static>(
     mut slice: TimeSlice,
     work: impl FnOnce(&TimeSlice, Instant) -> T + Send + 'static,
 ) -> Option<(T, Duration, Duration)> {
-    let (done, outcome) = oneshot();
+    let (request, (done, outcome)) = (slice.requested_at(), oneshot());
     let work = move || {
-        let (request, began) = slice.begin();
+        let began = slice.begin();
         let outcome = work(&slice, began);
         drop(slice);
         // The caller may have been cancelled.

@@ -225,8 +225,14 @@ impl QueryHandle {
             state.waiting.insert(ticket, sender);
             ticket
         });
-        let mut time_slice =
-            TimeSlice { cost: self.clone(), ticket, state: TimeSliceRequestState::Waiting, began: Instant::now() };
+        let request = Instant::now();
+        let mut time_slice = TimeSlice {
+            cost: self.clone(),
+            ticket,
+            state: TimeSliceRequestState::Waiting,
+            requested_at: request,
+            began: request,
+        };
         loop {
             match timeout(limits::QUERY_MEMORY_WAIT, &mut given).await {
                 Ok(stage) => {
@@ -286,14 +292,20 @@ pub(super) struct TimeSlice {
     cost: QueryHandle,
     ticket: SchedulerTicket,
     state: TimeSliceRequestState,
-    /// When work started, or until then when the slice was requested.
+    requested_at: Instant,
     began: Instant,
 }
 
 impl TimeSlice {
-    /// Records the time at which work starts. Returns the time of the request, and that time.
-    pub(super) fn begin(&mut self) -> (Instant, Instant) {
-        (std::mem::replace(&mut self.began, Instant::now()), self.began)
+    /// Returns when the slice was requested.
+    pub(super) fn requested_at(&self) -> Instant {
+        self.requested_at
+    }
+
+    /// Records and returns the time at which work starts.
+    pub(super) fn begin(&mut self) -> Instant {
+        self.began = Instant::now();
+        self.began
     }
 
     /// Returns true if another query is waiting.

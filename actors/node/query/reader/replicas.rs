@@ -174,28 +174,39 @@ impl ShardReader {
         let failed = |error| ShardReadFailure::Failed { error, end: 0 };
         loop {
             self.cost.wait_until_runnable().await.map_err(failed)?;
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            let call = self.readers.calls.fetch_add(1, Ordering::Relaxed);
-            let ticket = PeerReadId::new(self.context().env.boot, self.cost.id(), call);
-            let options = ReadOptions { fence: self.raise_fence(RaftIndex(0)), ..self.options.clone() };
-            let body = PeerReadRequest::new(ticket, shard, source, remaining, request, options).encode();
-            let cancel_guard = CancelPeerReadOnDrop::new(&self.context().links, node, ticket);
-            let answer = self.context().links.call(node, RpcMethod::Scan, body, remaining).await;
-            if !matches!(answer, Err(PeerRpcError::Timeout(_))) {
-                cancel_guard.disarm();
-            }
-            let partial = match answer {
-                Ok(bytes) => PartialResult::decode(&bytes).map_err(failed)?,
-                Err(PeerRpcError::Fault { fault, .. }) if fault.code == RpcFaultCode::Application => {
-                    return Err(ShardReadFailure::decode(&fault.detail));
-                }
-                Err(error) => return Err(ShardReadFailure::NotNow(error.to_string())),
-            };
+            let partial = self.send_read_request(shard, node, request, source, deadline).await?;
             self.raise_fence(partial.outcome.storage.fence);
             let mut held = self.cost.reserve(0);
             if held.try_resize(partial.bytes()).map_err(failed)? {
                 return Ok(ShardQueryResult { partial, held });
             }
+        }
+    }
+
+    async fn send_read_request(
+        &self,
+        shard: ShardId,
+        node: NodeId,
+        request: &ShardRequest,
+        source: PeerReadConsistency,
+        deadline: Instant,
+    ) -> Result<PartialResult, ShardReadFailure> {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let call = self.readers.calls.fetch_add(1, Ordering::Relaxed);
+        let ticket = PeerReadId::new(self.context().env.boot, self.cost.id(), call);
+        let options = ReadOptions { fence: self.raise_fence(RaftIndex(0)), ..self.options.clone() };
+        let body = PeerReadRequest::new(ticket, shard, source, remaining, request, options).encode();
+        let cancel_guard = CancelPeerReadOnDrop::new(&self.context().links, node, ticket);
+        let answer = self.context().links.call(node, RpcMethod::Scan, body, remaining).await;
+        if !matches!(answer, Err(PeerRpcError::Timeout(_))) {
+            cancel_guard.disarm();
+        }
+        match answer {
+            Ok(bytes) => PartialResult::decode(&bytes).map_err(|error| ShardReadFailure::Failed { error, end: 0 }),
+            Err(PeerRpcError::Fault { fault, .. }) if fault.code == RpcFaultCode::Application => {
+                Err(ShardReadFailure::decode(&fault.detail))
+            }
+            Err(error) => Err(ShardReadFailure::NotNow(error.to_string())),
         }
     }
 }
