@@ -143,7 +143,7 @@ pub(super) async fn save_here(context: &NodeContext, location: &BackupLocation) 
         }
         Ok(())
     };
-    timeout(limits::BACKUP_DELETES_DEADLINE, save).await.unwrap_or_else(|_| Err("it did not respond".to_owned()))
+    in_time::<_, String>(save).await
 }
 
 /// Also true for a request that was cancelled and is still in the store: a rollback to before the cancellation must show.
@@ -229,7 +229,7 @@ async fn share_inherited(context: &NodeContext) -> Result<(), String> {
     let read = |location: BackupLocation| async move {
         let store = locations::open_store(context, location.url.clone(), false).await?;
         location.check(context, &store).await?;
-        Ok((saved_inherited(context, &store).await?, store))
+        saved_inherited(context, &store).await.map(|saved| (saved, store))
     };
     let stores = join_all(known.iter().cloned().map(|location| in_time(read(location)))).await;
     let finals = stores.iter().flatten().flat_map(|(saved, _)| saved).filter(|saved| saved.is_final);
@@ -241,7 +241,7 @@ async fn share_inherited(context: &NodeContext) -> Result<(), String> {
             for needed in partition_needed(&store, lacking).await?.0 {
                 store.save_delete(&needed).await?;
             }
-            Ok(())
+            Ok::<_, BackupStoreError>(())
         })
         .await
     };
@@ -258,7 +258,7 @@ async fn share_inherited(context: &NodeContext) -> Result<(), String> {
     })
 }
 
-async fn in_time<T>(work: impl Future<Output = Result<T, BackupRunError>>) -> Result<T, String> {
+async fn in_time<T, E: ToString>(work: impl Future<Output = Result<T, E>>) -> Result<T, String> {
     let outcome = timeout(limits::BACKUP_DELETES_DEADLINE, work).await.map_err(|_| "it did not respond")?;
     outcome.map_err(|error| error.to_string())
 }
