@@ -71,6 +71,11 @@ impl Fetched {
         self.pieces.get(&read.key())
     }
 
+    /// Returns the pieces of an object with their positions, in ascending order.
+    fn pieces_of(&self, object: &Arc<str>) -> impl Iterator<Item = (u64, &Bytes)> {
+        self.pieces.range((Arc::clone(object), 0)..=(Arc::clone(object), u64::MAX)).map(|((_, at), piece)| (*at, piece))
+    }
+
     pub fn take(&mut self, read: &TierRead) -> Option<Bytes> {
         self.pieces.remove(&read.key()).inspect(|piece| self.bytes[usize::from(read.is_index)] -= piece.len() as u64)
     }
@@ -182,38 +187,48 @@ impl TieredBundle {
         })
     }
 
-    /// Returns the positions and reads of the pages that hold a range of the index.
-    fn pages(&self, range: Range<u64>) -> impl Iterator<Item = (u64, TierRead)> {
+    /// Returns the reads of the pages that hold a range of the index.
+    fn pages(&self, range: Range<u64>) -> impl Iterator<Item = TierRead> {
         (range.start / TIER_INDEX_PAGE_BYTES..range.end.div_ceil(TIER_INDEX_PAGE_BYTES)).map(|page| {
             let start = page * TIER_INDEX_PAGE_BYTES;
             let (object, at) =
                 (self.object(&format!("index-{}", start / TIER_INDEX_PART_BYTES)), start % TIER_INDEX_PART_BYTES);
             let len = TIER_INDEX_PAGE_BYTES.min(self.index_bytes().saturating_sub(start));
-            (start, TierRead { object, range: at..at + len, is_index: true })
+            TierRead { object, range: at..at + len, is_index: true }
         })
     }
 
-    /// Returns the read of the index's last page, which every reader needs first.
-    pub fn first_read(&self) -> TierRead {
-        self.pages(self.index_bytes() - 1..self.index_bytes()).next().expect("a byte is in one page").1
+    /// Returns the reads that every reader needs: the first page of the index, which lists the segments, and its last one.
+    pub fn first_reads(&self) -> Vec<TierRead> {
+        let end = self.index_bytes();
+        self.pages(0..1).chain(self.pages((end - 1).max(TIER_INDEX_PAGE_BYTES)..end)).collect()
     }
 
     /// If `error` means that parts of the index were not downloaded, returns the reads that get them.
     pub fn missing(&self, error: &SegmentError, fetched: &Fetched) -> Option<Vec<TierRead>> {
         let SegmentError::Io { source, .. } = error else { return None };
         let NotFetched(range) = source.get_ref()?.downcast_ref()?;
-        Some(self.pages(range.clone()).map(|(_, read)| read).filter(|read| fetched.get(read).is_none()).collect())
+        let first = self.first_reads();
+        let others = self.pages(range.clone()).filter(|read| !first.contains(read));
+        Some(first.iter().cloned().chain(others).filter(|read| fetched.get(read).is_none()).collect())
     }
 
     /// Drops the downloaded pages of the index.
     pub fn release(&self, fetched: &mut Fetched) {
-        self.pages(0..self.index_bytes()).for_each(|(_, read)| drop(fetched.take(&read)));
+        for (object, _) in self.index_parts() {
+            let pages: Vec<_> = fetched.pieces_of(&object).map(|(at, page)| at..at + page.len() as u64).collect();
+            for range in pages {
+                fetched.take(&TierRead { object: Arc::clone(&object), range, is_index: true });
+            }
+        }
     }
 
     fn index_file(&self, fetched: &Fetched) -> SparseFile {
-        let pages =
-            self.pages(0..self.index_bytes()).filter_map(|(start, read)| Some((start, fetched.get(&read)?.clone())));
-        SparseFile::new(self.index_bytes(), pages.collect())
+        let mut pages = Vec::new();
+        for (object, part) in self.index_parts() {
+            pages.extend(fetched.pieces_of(&object).map(|(at, page)| (part.start + at, page.clone())));
+        }
+        SparseFile::new(self.index_bytes(), pages)
     }
 
     fn index_path(&self) -> String {

@@ -41,11 +41,11 @@ struct Download {
     reads: Vec<TierRead>,
 }
 
-/// Joins the reads that are close to each other in one object.
+/// Joins the blocks that are close to each other in one object, and the parts of an index that are adjacent.
 fn downloads(mut reads: Vec<TierRead>) -> Vec<Download> {
     reads.sort_by(|a, b| (&a.object, a.range.start).cmp(&(&b.object, b.range.start)));
-    let are_close =
-        |a: &TierRead, b: &TierRead| a.object == b.object && b.range.start <= a.range.end + limits::TIER_GAP_BYTES_MAX;
+    let gap = |read: &TierRead| if read.is_index { 0 } else { limits::TIER_GAP_BYTES_MAX };
+    let are_close = |a: &TierRead, b: &TierRead| a.object == b.object && b.range.start <= a.range.end + gap(a);
     let join = |reads: &[TierRead]| {
         let end = reads.iter().map(|read| read.range.end).max().unwrap_or(0);
         Download { range: reads[0].range.start..end, reads: reads.to_vec() }

@@ -64,16 +64,19 @@ impl TierReads {
 
     /// Returns the reads that a step needs first and that were not done yet.
     pub(super) fn missing(&self, source: &PendingSource) -> Vec<TierRead> {
-        let reads = match source {
-            PendingSource::Chunk(ChunkSource::Head(_)) => [None, None],
-            PendingSource::Chunk(ChunkSource::Sealed(block)) => [block.tier_read(), None],
-            PendingSource::Entry(ListEntry::Segment(segment)) => [segment.index_read(), self.filters_read(segment)],
-            PendingSource::Entry(ListEntry::Bundle(bundle)) => [
-                bundle.tiered().filter(|_| self.uses_ids || !bundle.is_loaded()).map(|tiered| tiered.first_read()),
-                None,
-            ],
+        let mut reads = match source {
+            PendingSource::Chunk(ChunkSource::Head(_)) => Vec::new(),
+            PendingSource::Chunk(ChunkSource::Sealed(block)) => Vec::from_iter(block.tier_read()),
+            PendingSource::Entry(ListEntry::Segment(segment)) => {
+                segment.index_read().into_iter().chain(self.filters_read(segment)).collect()
+            }
+            PendingSource::Entry(ListEntry::Bundle(bundle)) => {
+                let tiered = bundle.tiered().filter(|_| self.uses_ids || !bundle.is_loaded());
+                tiered.map_or_else(Vec::new, |tiered| tiered.first_reads())
+            }
         };
-        reads.into_iter().flatten().filter(|read| self.fetched.get(read).is_none()).collect()
+        reads.retain(|read| self.fetched.get(read).is_none());
+        reads
     }
 
     /// Drops what was downloaded for a step that is done or skipped.

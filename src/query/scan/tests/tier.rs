@@ -122,6 +122,24 @@ fn a_search_for_a_trace_id_reads_one_segment() {
 }
 
 #[test]
+fn a_search_for_a_trace_id_reads_three_pages_of_a_large_index() {
+    let record = |number: usize| {
+        let line = (0..20).map(|at| trace_id(20 * number + at)).collect::<Vec<_>>().join(" ");
+        TestRecord { shard: 0, stream: 0, timestamp: 1, line, level: None, seal: true }
+    };
+    let batches: Vec<Vec<_>> = (0..4).map(|batch| (500 * batch..500 * (batch + 1)).map(record).collect()).collect();
+    let (local, mut objects) = (world(0, &batches), Objects::default());
+    let view = with_tier(&local.view, [objects.upload(&local.view.segments, 1 << 20)]);
+    let parameters = RangeParameters { start: 0, end: 100, ..Default::default() };
+    let query = Query::range(&format!("{{app=`a`}} |= `{}`", trace_id(17)), parameters).unwrap();
+    let (found, reads) = objects.scan(&query.requests(Some("t"))[0], &view).unwrap();
+    assert!(matches!(found.found, PartialData::Records(found) if found.records.len() == 1));
+    let pages: Vec<_> = reads.iter().filter(|read| read.object.ends_with("index-0")).collect();
+    let read: u64 = pages.iter().map(|page| page.bytes()).sum();
+    assert!(pages.len() <= 3 && read < objects.0[&pages[0].object].len() as u64 / 3, "{pages:?}");
+}
+
+#[test]
 fn a_query_with_a_limit_does_not_download_older_days() {
     let (objects, view, request) = traces("done", 1);
     let blocks = objects.scan(&request, &view).unwrap().1.into_iter().filter(|read| !read.is_index).count();
