@@ -293,6 +293,8 @@ async fn a_repeated_restore_still_names_a_delete_that_its_target_made_meanwhile(
     let request = source.delete_marked().await;
     assert!(!format!("{:?}", source.world.command(&restore).await).contains(&request));
     source.world.forget_restore_progress().await;
+    let ignoring = run_failing(&[&restore[..], &["--later-deletes", "ignore"]].concat(), &[]).await;
+    assert!(ignoring.contains("Cancel them now"), "{ignoring}");
     let resumed = run_failing(&[&restore[..], &["--later-deletes", "apply"]].concat(), &[]).await;
     assert!(resumed.contains("were made after the restore began") && resumed.contains(&request), "{resumed}");
     assert!(format!("{:?}", source.world.command(&restore).await).contains(&request));

@@ -112,8 +112,8 @@ impl<'a> Requests<'a> {
         let open: Vec<_> = self.target.iter().filter(|own| !own.is_final).map(SavedDelete::summary).collect();
         let why = "the restore leaves out the records of these delete requests, and cancelling one later does not bring them back";
         ensure!(
-            open.is_empty() || choice.is_some(),
-            "{why}. Cancel them now, or pass `--later-deletes apply`:\n{}",
+            open.is_empty() || choice == Some(LaterDeletes::Apply),
+            "{why}. Cancel them now, wait until their grace period ends, or pass `--later-deletes apply`:\n{}",
             open.join("\n")
         );
         if !open.is_empty() {

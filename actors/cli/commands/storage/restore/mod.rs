@@ -90,7 +90,7 @@ pub(crate) struct Args {
     #[arg(long)]
     other_retention: bool,
     /// Whether to apply the delete requests of clusters that were restored from this backup's cluster. Required if there are any.
-    /// `ignore` also goes on if the store has lost a request. Either choice applies this cluster's own requests that can still be cancelled
+    /// `ignore` also goes on if the store has lost a request. `apply` also applies this cluster's own requests that can still be cancelled
     #[arg(long, value_name = "CHOICE")]
     later_deletes: Option<LaterDeletes>,
     /// Go on without the records whose objects in the store are damaged or missing
