@@ -60,8 +60,8 @@ pub struct AcceptLossRequest {
     pub shard: u32,
     /// The bundle's directory within that of the shard.
     pub bundle: String,
-    /// Whether the sender has looked for the records in a backup store.
-    pub searched_backups: bool,
+    /// The URLs of the backup stores in which the sender has looked for the records.
+    pub searched_backups: Vec<String>,
 }
 
 /// The response to a [`BackupRequest`].

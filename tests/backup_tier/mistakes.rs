@@ -610,3 +610,19 @@ async fn a_repair_takes_neither_a_copy_for_the_tier_nor_a_foreign_store_for_its_
         .await;
     assert!(refusal.contains("no backups of this cluster") && refusal.contains(&backups), "{refusal}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_record_is_given_up_until_every_backup_store_was_searched() {
+    let source = Source::start(1, "1h").await;
+    let original = records_of(&source.world, "api").await;
+    source.back_up(1, "backups").await;
+    source.back_up(1, "other").await;
+    let lost = files(&source.path("tier"), ".blocks").into_iter().chain(files(&source.path("backups/segments"), ""));
+    lost.for_each(|path| fs::remove_file(path).unwrap());
+    let ([tier, backups, other], node) =
+        (["tier", "backups", "other"].map(|name| url(&source.path(name))), source.world.url(1));
+    let repair = ["tier", "repair", &tier, "--accept-data-loss", "--node", &node, "--from", &backups, "--from", &other];
+    assert!(run_failing(&repair[..8], &[]).await.contains(&format!("add `--from {other}`")));
+    assert!(run_ok(&repair, &[]).await.contains("rebuilt 1 object"));
+    assert_eq!(records_of(&source.world, "api").await, original);
+}

@@ -142,6 +142,10 @@ impl BackupStore {
         Ok(Self { objects, notice: Arc::default() })
     }
 
+    pub fn url(&self) -> &str {
+        self.objects.url()
+    }
+
     /// Returns the store for the markers of its owner, which are encrypted like any object.
     pub(crate) fn markers(&self) -> &Store {
         &self.objects

@@ -4,14 +4,17 @@ use std::collections::BTreeSet;
 
 use millpond_api::backup::{AdoptRequest, LaterDeletes};
 use millpond_core::backup::SavedDelete;
-use millpond_core::cluster::{ClusterState, NotOwned, Versioned};
+use millpond_core::cluster::{ClusterState, NotOwned, Recovery, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::entry::{TierEntry, segment_offsets};
 use millpond_core::id::{ClusterId, Offset, RaftIndex, ShardId};
+use millpond_core::limits;
 use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
 use millpond_core::recovery::foreign_deletes;
 use millpond_core::storage::tier::shard_prefix;
+use serde::Serialize;
+use tokio::time::timeout;
 
 use super::StoreChangeError::{Refused, Unavailable};
 use super::{Outcome, hidden_deletes};
@@ -58,22 +61,50 @@ async fn records_beyond(store: &dyn ObjectStore, directory: ClusterId, ends: &[u
     Ok(store.list(directory.to_string()).await?.iter().filter_map(lacking).sum())
 }
 
+/// Fails if the old cluster has cancelled a request since its tier was attached, unless the erasure is accepted.
+fn check_cancelled(
+    cluster: &ClusterState,
+    attached: &Recovery,
+    described: &[SavedDelete],
+    request: &AdoptRequest,
+) -> Outcome {
+    let mut cancelled: Vec<_> = hidden_deletes(cluster)?.into_iter().map(|own| own.name).collect();
+    cancelled.retain(|id| attached.deletes.contains(id) && described.iter().all(|saved| saved.id != *id));
+    if cancelled.is_empty() || request.accept_data_loss {
+        return Ok(());
+    }
+    Err(Refused(format!(
+        "the old cluster no longer has these delete requests, so it has probably cancelled them: {}. Run `millpond delete cancel` \
+         for each. To erase their records, pass --accept-data-loss",
+        cancelled.join(", ")
+    )))
+}
+
+/// What the admin has to know after an adoption.
+#[derive(Debug, Serialize)]
+pub struct Adoption {
+    /// Summaries of the requests that ever got a new grace period.
+    renewed_deletes: Vec<String>,
+    /// Summaries of the requests that were to be applied, but whose queries no store has.
+    unapplied_deletes: Vec<String>,
+    /// The id of the cluster's newest backup in the store.
+    newest_backup: Option<String>,
+}
+
 impl StorageHandle {
     /// Makes this cluster the store's owner. After a rollback, which may have lost a cancellation, the open delete requests get a new grace
-    /// period. Returns a summary of each request that ever got one, and the id of the cluster's newest backup there.
-    pub async fn adopt_store(
-        &self,
-        url: &BackupStoreUrl,
-        request: &AdoptRequest,
-    ) -> Outcome<(Vec<String>, Option<String>)> {
+    /// period.
+    pub async fn adopt_store(&self, url: &BackupStoreUrl, request: &AdoptRequest) -> Outcome<Adoption> {
         let cluster = self.current_cluster().await?;
         let hidden = hidden_deletes(&cluster)?;
         if !hidden.is_empty() && rollback::check(&self.context, true).await.is_err() {
             self.renew_grace(&hidden).await?;
         }
-        let newest = match FormerTier::get(cluster.catalogue(), url.as_str())? {
+        let mut unapplied_deletes = Vec::new();
+        let newest_backup = match FormerTier::get(cluster.catalogue(), url.as_str())? {
             _ if self.is_tier(url) => {
-                self.adopt_tier(&cluster, request).await?;
+                unapplied_deletes =
+                    self.adopt_tier(&cluster, request).await?.iter().map(SavedDelete::summary).collect();
                 // Backups may have been made to the same URL.
                 let has_backups = locations::known_urls(&cluster)?.iter().any(|known| url.is(known.as_str()));
                 if has_backups { self.adopt_backups(&cluster, url, request).await } else { Ok(None) }
@@ -84,10 +115,12 @@ impl StorageHandle {
         // A repeated request names them too, because the first response may have been lost.
         let renewed =
             hidden_deletes(&*self.current_cluster().await?)?.into_iter().filter(|own| own.value.renewed.is_some());
-        Ok((renewed.filter_map(|own| Some(SavedDelete::new(cluster.id()?, own).summary())).collect(), newest))
+        let renewed_deletes = renewed.filter_map(|own| Some(SavedDelete::new(cluster.id()?, own).summary())).collect();
+        Ok(Adoption { renewed_deletes, unapplied_deletes, newest_backup })
     }
 
-    async fn adopt_tier(&self, cluster: &ClusterState, request: &AdoptRequest) -> Outcome {
+    /// Returns the requests that could not be applied.
+    async fn adopt_tier(&self, cluster: &ClusterState, request: &AdoptRequest) -> Outcome<Vec<SavedDelete>> {
         let (store, directory) = (self.context.tier.store().await?, self.directory()?);
         let is_empty =
             !store.has_any(directory.id.to_string()).await? && !store.has_any(MARKERS_DIR.to_owned()).await?;
@@ -102,8 +135,7 @@ impl StorageHandle {
             )));
         }
         let other: Option<ClusterDescription> = unless_damaged(other)?;
-        let shards = other.as_ref().map_or(self.context.state.shards().count(), |other| other.shards);
-        let unlisted = self.unlisted_records(&*store, directory.id, shards).await?;
+        let unlisted = self.unlisted_records(&*store, directory, other.as_ref()).await?;
         if unlisted > 0
             && !request.accept_data_loss
             && matches!(checked, Err(OwnershipError::NotOwned { why: NotOwned::Outdated, .. }))
@@ -125,9 +157,15 @@ impl StorageHandle {
                     request.url
                 )));
             }
+            other.iter().try_for_each(|other| check_cancelled(cluster, &attached, &other.deletes, request))?;
         }
+        let mut unapplied = Vec::new();
         if let Some(other) = other {
-            self.take_over(cluster, other.deletes, request).await?;
+            unapplied = self.with_queries(foreign_deletes(cluster.catalogue(), other.deletes.clone())?, &other).await;
+            self.take_over(cluster, unapplied.clone(), request).await?;
+            unapplied.retain(|saved| {
+                request.later_deletes == Some(LaterDeletes::Apply) && saved.request.selection().is_none()
+            });
             // A renamed copy that adopts a copy of the tier must not get the original's backup stores back.
             let is_own = directory.is_read_only || other.name == self.context.config().cluster.name.as_str();
             for url in other.backup_stores.into_iter().flat_map(BackupStoreUrl::try_from).filter(|_| is_own) {
@@ -141,11 +179,38 @@ impl StorageHandle {
         } else {
             ownership.adopt(self.now()).await?
         }
-        self.set_directory(TierDirectory { is_read_only: false, ..directory }).await
+        self.set_directory(TierDirectory { is_read_only: false, ..directory }).await?;
+        Ok(unapplied)
+    }
+
+    /// Replaces the finished requests with their copies in the backup stores, which keep the query for as long as a backup has the records.
+    async fn with_queries(&self, mut requests: Vec<SavedDelete>, other: &ClusterDescription) -> Vec<SavedDelete> {
+        for url in other.backup_stores.iter().cloned().flat_map(BackupStoreUrl::try_from) {
+            if requests.iter().all(|saved| saved.request.selection().is_some()) {
+                break;
+            }
+            let read = async {
+                locations::open_store(&self.context, url, false).await.ok()?.saved_deletes(other.cluster).await.ok()
+            };
+            let copies = timeout(limits::BACKUP_DELETES_DEADLINE, read).await.ok().flatten().unwrap_or_default();
+            for copy in copies.into_iter().flatten() {
+                if let Some(saved) = requests.iter_mut().find(|it| it.id == copy.id && it.request.selection().is_none())
+                {
+                    *saved = copy;
+                }
+            }
+        }
+        requests
     }
 
     /// Counts the records in the bundles that this cluster neither lists nor has dropped. A listing stands in for a lost description.
-    async fn unlisted_records(&self, store: &dyn ObjectStore, directory: ClusterId, shards: u32) -> Outcome<u64> {
+    async fn unlisted_records(
+        &self,
+        store: &dyn ObjectStore,
+        TierDirectory { id: directory, is_read_only }: TierDirectory,
+        other: Option<&ClusterDescription>,
+    ) -> Outcome<u64> {
+        let shards = other.map_or(self.context.state.shards().count(), |other| other.shards);
         let mut records = 0;
         for shard in (0..shards).map(ShardId) {
             let (mut first, mut listed) = (Offset(0), BTreeSet::new());
@@ -161,6 +226,13 @@ impl StorageHandle {
                 records += spans.map(|(from, to)| to.0.saturating_sub(from.0).saturating_add(1)).sum::<u64>();
                 continue;
             };
+            // The old cluster may have raised its retention since the attachment.
+            if let Some(other) = other.filter(|_| is_read_only) {
+                let (spans, millis) =
+                    (bundles.iter().map(|entry| &entry.bundle.span), self.now().unsigned_abs() / 1_000_000);
+                first =
+                    first.min(other.retention_limits.policy(shards).first_to_keep(spans, millis).unwrap_or_default());
+            }
             let unlisted =
                 bundles.iter().filter(|entry| entry.bundle.span.to >= first && !listed.contains(&entry.dir()));
             records += unlisted.map(|entry| entry.bundle.span.summary().rows).sum::<u64>();

@@ -42,9 +42,12 @@ async fn accept_loss(storage: StorageHandle, request: Request) -> Result<Respons
     let AcceptLossRequest { shard, bundle, searched_backups } = body_of(&storage.context, request).await?;
     let (context, shard) = (&storage.context, ShardId(shard));
     let stores = locations::known_urls(&context.state.cluster().current()).map_err(unavailable)?;
-    if let Some(url) = stores.first().filter(|_| !searched_backups) {
+    let unsearched = stores.iter().filter(|url| !searched_backups.iter().any(|searched| url.is(searched)));
+    let flags: Vec<_> = unsearched.map(|url| format!("--from {url}")).collect();
+    if !flags.is_empty() {
         let why = format!(
-            "a backup may have these records; add `--from {url}`, or `millpond backup forget` it if it is gone"
+            "a backup may have these records; add `{}` on a host that has that store, or `millpond store detach` it if it is gone",
+            flags.join(" ")
         );
         return Err(RequestError::new(StatusCode::CONFLICT, why));
     }
@@ -81,8 +84,8 @@ fn store_url(text: String) -> Result<BackupStoreUrl, RequestError> {
 async fn adopt(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
     let request: AdoptRequest = body_of(&storage.context, request).await?;
     let url = store_url(request.url.clone())?;
-    let (renewed, newest) = storage.adopt_store(&url, &request).await?;
-    let adopted = serde_json::json!({ "done": true, "renewed_deletes": renewed, "newest_backup": newest });
+    let mut adopted = serde_json::json!(storage.adopt_store(&url, &request).await?);
+    adopted["done"] = true.into();
     Ok(audited(&adopted, format!("adopted the store {url}")))
 }
 

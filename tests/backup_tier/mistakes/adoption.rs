@@ -508,3 +508,73 @@ async fn adopting_a_tier_also_adopts_the_backups_at_its_url() {
     source.change_store(&["adopt", &url(&source.path("tier"))]).await.unwrap();
     source.back_up(1, "tier").await;
 }
+
+impl Source {
+    /// Attaches the tier to another data directory while the cluster runs.
+    async fn attach_standby(&mut self) {
+        self.wait_until_attachable("40 records").await;
+        let standby = self.world.cluster.node(1).data.with_extension("old");
+        let attach = ["store", "attach", "--config", &self.world.path_of("node-1.toml"), "--data"];
+        self.world.run(&[&attach[..], &[standby.to_str().unwrap()]].concat()).await;
+    }
+
+    async fn wait_for_description(&self, request: &str, is_named: bool) {
+        let holds = async || {
+            let found = containing(&self.path("tier"), request);
+            if found.is_empty() == is_named { Err(format!("{found:?}")) } else { Ok(()) }
+        };
+        wait_until("the tier describes the change", WAIT_TIMEOUT, holds).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_does_not_silently_remove_what_it_has_expired_and_the_old_cluster_has_kept() {
+    let mut source = Source::start(1, "1h").await;
+    source.attach_standby().await;
+    source.restart(|data, settings| roll_back(data, settings) + "[retention]\nage = '2d'\nfree_after = '0s'\n").await;
+    wait_until("the standby drops the bundle", WAIT_TIMEOUT, async || {
+        let listed = source.world.get(1, "/api/v1/shards/0/tier").await.text();
+        if listed.contains(r#""bundles":[]"#) { Ok(()) } else { Err(listed) }
+    })
+    .await;
+    source.assert_refused(&["adopt", &url(&source.path("tier"))], "up to 40 records").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_takes_a_finished_delete_over_from_the_backups_or_asks_to_repeat_it() {
+    for has_backups in [true, false] {
+        let mut source = Source::start(1, "0s").await;
+        let [tier, backups] = ["tier", "backups"].map(|name| url(&source.path(name)));
+        if has_backups {
+            source.back_up(1, "backups").await;
+        }
+        source.attach_standby().await;
+        let (request, node) = (source.delete_marked().await, source.world.url(1));
+        source.wait_for_request("the request is done", is_done).await;
+        source.restart(roll_back).await;
+        let adopt = ["store", "adopt", &tier, "--accept-data-loss", "--later-deletes", "apply", "--node", &node];
+        let adopted = source.world.run(&adopt).await;
+        assert!(adopted.contains(&request) && adopted.contains("was not applied") != has_backups, "{adopted}");
+        if has_backups {
+            source.world.run(&["tier", "repair", &tier, "--from", &backups, "--node", &node]).await;
+            let records = records_of(&source.world, "api").await;
+            assert!(records.len() == EACH && records == unmarked(&records), "{records:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_does_not_erase_the_records_of_a_request_that_the_old_cluster_has_cancelled() {
+    let mut source = Source::start(1, "1h").await;
+    let (request, node, tier) = (source.delete_marked().await, source.world.url(1), url(&source.path("tier")));
+    source.wait_for_description(&request, true).await;
+    source.attach_standby().await;
+    let cancel = ["delete", "cancel", &request, "--node", &node];
+    source.world.run(&cancel).await;
+    source.wait_for_description(&request, false).await;
+    source.restart(roll_back).await;
+    source.assert_refused(&["adopt", &tier], &request).await;
+    source.world.run(&cancel).await;
+    source.change_store(&["adopt", &tier]).await.unwrap();
+    assert_eq!(records_of(&source.world, "api").await.len(), 2 * EACH);
+}

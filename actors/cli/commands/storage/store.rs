@@ -48,7 +48,7 @@ enum Command {
         /// Whether to apply the store's delete requests that this cluster does not know. Required if there are any
         #[arg(long, value_name = "CHOICE")]
         later_deletes: Option<LaterDeletes>,
-        /// Go on although the store is empty, the tier has records that this cluster lacks, or a former tier has another cluster's name
+        /// Go on although the store is empty, the tier has records that this cluster lacks or would erase, or a former tier has another cluster's name
         #[arg(long)]
         accept_data_loss: bool,
         #[command(flatten)]
@@ -116,11 +116,12 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             if let Some(id) = adopted["newest_backup"].as_str().map(escaped) {
                 say!("the latest backup is {id}; if a copy made it, back up now, and delete the copy's backups")?;
             }
-            for request in adopted["renewed_deletes"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-                say!(
-                    "this delete request has a new grace period; if it was cancelled before a rollback, cancel it again:\n{}",
-                    escaped(request)
-                )?;
+            let renewed = "has a new grace period; if it was cancelled before a rollback, cancel it again";
+            let unapplied = "was not applied, because no store that the node can read has its query; repeat it";
+            for (field, advice) in [("renewed_deletes", renewed), ("unapplied_deletes", unapplied)] {
+                for request in adopted[field].as_array().into_iter().flatten().filter_map(Value::as_str) {
+                    say!("this delete request {advice}:\n{}", escaped(request))?;
+                }
             }
         }
         Command::Move { from, to, nodes } => {

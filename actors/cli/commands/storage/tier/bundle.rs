@@ -21,7 +21,7 @@ pub(super) struct Stores {
     /// The clusters that it was recovered from. Their directories may have its objects.
     pub(super) predecessors: Vec<String>,
     pub(super) tier: Store,
-    pub(super) backups: Option<BackupStore>,
+    pub(super) backups: Vec<BackupStore>,
     pub(super) is_dry_run: bool,
 }
 
@@ -82,8 +82,7 @@ impl Stores {
     }
 
     /// Returns true if the backup store has a backup of this cluster, or any backup if the cluster knows the store.
-    pub(super) async fn has_backups(&self, is_known: bool) -> Result<bool> {
-        let Some(backups) = &self.backups else { return Ok(false) };
+    pub(super) async fn has_backups(&self, backups: &BackupStore, is_known: bool) -> Result<bool> {
         for id in backups.backups().await?.iter().rev() {
             if is_known || self.own_manifest(backups, id).await?.is_some() {
                 return Ok(true);
@@ -132,7 +131,7 @@ impl Stores {
             match self.load(bundle, &meta).await?.map(|verified| verified.replacement) {
                 Some(Some(object)) => self.put(bundle.segment_object(&meta), object, &mut findings).await?,
                 Some(None) => {}
-                None if self.backups.is_none() => findings.lost.push((meta, "no backup store was given")),
+                None if self.backups.is_empty() => findings.lost.push((meta, "no backup store was given")),
                 None => findings.lost.push((meta, "no backup has this version of their segment")),
             }
         }
@@ -146,7 +145,7 @@ impl Stores {
         Ok(findings)
     }
 
-    /// Reads a segment from the tier, or else from the backup store. Returns `None` if neither has its exact file.
+    /// Reads a segment from the tier, or else from a backup store. Returns `None` if none has its exact file.
     async fn load(&self, bundle: &TieredBundle, meta: &SegmentMeta) -> Result<Option<VerifiedSegment>> {
         let stored = self.get(&bundle.segment_object(meta)).await?.unwrap_or_default();
         let verify = |file: Bytes| {
@@ -161,15 +160,19 @@ impl Stores {
         if let Some(verified) = verify(inherited.slice(..inherited.len().min(meta.bytes as usize))) {
             return Ok(Some(verified));
         }
-        let Some(backups) = &self.backups else { return Ok(None) };
         let entry = BackupSegmentEntry::from(meta);
-        let read = backups.segment(&entry).await;
-        let is_absent = matches!(read, Err(BackupStoreError::Missing { .. }));
-        let verified = unless_damaged(read)?.and_then(verify);
-        if verified.is_none() && !is_absent {
+        for backups in &self.backups {
+            let read = backups.segment(&entry).await;
+            if matches!(read, Err(BackupStoreError::Missing { .. })) {
+                continue;
+            }
+            if let Some(verified) = unless_damaged(read)?.and_then(verify) {
+                return Ok(Some(verified));
+            }
             eprintln!(
-                "warning: the backups' copy of {} is damaged; replace segments/{} from a copy of that store",
+                "warning: the backups' copy of {} is damaged; replace {}/segments/{} from a copy of that store",
                 meta.name(),
+                backups.url(),
                 entry.object()
             );
             // This keeps the next backup from reusing it. The store may be read-only.
@@ -177,7 +180,7 @@ impl Stores {
                 drop(backups.mark_damaged(&entry).await);
             }
         }
-        Ok(verified)
+        Ok(None)
     }
 
     /// Finds the bundle's segments among its surviving objects and in the backups, newest first. Returns them and the index.
@@ -197,12 +200,13 @@ impl Stores {
         if let Some(rebuilt) = self.try_segments(bundle, &surviving).await? {
             return Ok(Some(rebuilt));
         }
-        let Some(backups) = &self.backups else { return Ok(None) };
-        for id in backups.backups().await?.into_iter().rev() {
-            let mut candidates = self.segments_in_backup(backups, &id, bundle).await?;
-            candidates.extend(&surviving);
-            if let Some(rebuilt) = self.try_segments(bundle, &candidates).await? {
-                return Ok(Some(rebuilt));
+        for backups in &self.backups {
+            for id in backups.backups().await?.into_iter().rev() {
+                let mut candidates = self.segments_in_backup(backups, &id, bundle).await?;
+                candidates.extend(&surviving);
+                if let Some(rebuilt) = self.try_segments(bundle, &candidates).await? {
+                    return Ok(Some(rebuilt));
+                }
             }
         }
         Ok(None)

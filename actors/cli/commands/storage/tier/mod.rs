@@ -58,9 +58,9 @@ struct RepairArgs {
     /// Path or URL of the tier
     #[arg(value_name = "URL", value_parser = store_argument)]
     url: BackupStoreUrl,
-    /// Path or URL of the backup store; without it, only indexes and filters can be rebuilt
+    /// Path or URL of a backup store; may be repeated. Without it, only indexes and filters can be rebuilt
     #[arg(long, value_name = "URL", value_parser = store_argument)]
-    from: Option<BackupStoreUrl>,
+    from: Vec<BackupStoreUrl>,
     /// File with the master keys, if the nodes have one
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
@@ -133,7 +133,8 @@ async fn give_up(
     RepairArgs { nodes, from, .. }: &RepairArgs,
     TieredBundle { shard, entry }: &TieredBundle,
 ) -> Result<()> {
-    let request = AcceptLossRequest { shard: shard.0, bundle: entry.dir(), searched_backups: from.is_some() };
+    let searched_backups = from.iter().map(ToString::to_string).collect();
+    let request = AcceptLossRequest { shard: shard.0, bundle: entry.dir(), searched_backups };
     post(nodes, "/api/v1/stores/accept-loss", &serde_json::to_value(request)?).await?;
     let replaced = async || {
         Ok(if listing(nodes, *shard).await?.bundles.contains(entry) {
@@ -194,11 +195,13 @@ async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
     if is_marked_without_key(&open(None)?).await? {
         tier = open(None)?;
     }
-    let backups = args.from.as_ref().map(|url| BackupStore::open(url, args.key_file.clone())).transpose()?;
+    let backups =
+        args.from.iter().map(|url| BackupStore::open(url, args.key_file.clone())).collect::<Result<_, _>>()?;
     let stores = Stores { cluster, predecessors: report.predecessors.clone(), tier, backups, is_dry_run: args.dry_run };
-    if let Some(url) = &args.from
-        && !stores.has_backups(report.backup_stores.iter().any(|known| url.is(known))).await?
-    {
+    for (url, backups) in args.from.iter().zip(&stores.backups) {
+        if stores.has_backups(backups, report.backup_stores.iter().any(|known| url.is(known))).await? {
+            continue;
+        }
         let why = format!(
             "{url} has no backups of this cluster; check its mount and --from{}. If they are lost, leave out --from",
             known_stores(report)
