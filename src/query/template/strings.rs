@@ -3,6 +3,10 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use base64::Engine as _;
+use base64::alphabet;
+use base64::engine::general_purpose::{GeneralPurpose, NO_PAD, STANDARD};
+
 use super::error::TemplateErrorKind;
 use super::functions::FunctionCall;
 use super::value::{TemplateOutput, TemplateValue};
@@ -200,20 +204,8 @@ pub(super) fn title<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue
     Ok(TemplateValue::text(call.text(0)?.chars().map(character).collect::<String>()))
 }
 
-const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
 pub(super) fn b64enc<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
-    let text = call.text(0)?;
-    let mut out = String::with_capacity(text.len().div_ceil(3) * 4);
-    for three in text.as_bytes().chunks(3) {
-        let byte = |at: usize| u32::from(three.get(at).copied().unwrap_or(0));
-        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for at in 0..4 {
-            let c = BASE64[(bits >> (18 - 6 * at) & 63) as usize];
-            out.push(if at > three.len() { '=' } else { char::from(c) });
-        }
-    }
-    Ok(TemplateValue::text(out))
+    Ok(TemplateValue::text(STANDARD.encode(call.text(0)?)))
 }
 
 /// Decodes base64. Invalid UTF-8 is replaced with U+FFFD, because lines must be valid strings.
@@ -222,34 +214,17 @@ pub(super) fn b64dec<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValu
     Ok(TemplateValue::text(String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-fn base64_digit(byte: u8) -> Option<u32> {
-    let (first, value) = match byte {
-        b'A'..=b'Z' => (b'A', 0),
-        b'a'..=b'z' => (b'a', 26),
-        b'0'..=b'9' => (b'0', 52),
-        b'+' => (b'+', 62),
-        b'/' => (b'/', 63),
-        _ => return None,
-    };
-    Some(u32::from(byte - first) + value)
-}
+/// Decodes base64 without its padding. As in Go, the unused bits of the last digit need not be zero.
+const UNPADDED: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
 
 fn decoded(text: &str) -> Option<Vec<u8>> {
     let text: String = text.chars().filter(|c| !matches!(c, '\r' | '\n')).collect();
     let digits = text.trim_end_matches('=');
     let padding = text.len() - digits.len();
-    if digits.len() % 4 == 1 || padding > 2 || (padding > 0 && !text.len().is_multiple_of(4)) {
+    if padding > 2 || (padding > 0 && !text.len().is_multiple_of(4)) {
         return None;
     }
-    let mut bytes = Vec::with_capacity(digits.len() / 4 * 3 + 2);
-    for four in digits.as_bytes().chunks(4) {
-        let mut bits = 0_u32;
-        for at in 0..4 {
-            bits = bits << 6 | four.get(at).map_or(Some(0), |byte| base64_digit(*byte))?;
-        }
-        bytes.extend_from_slice(&bits.to_be_bytes()[1..four.len()]);
-    }
-    Some(bytes)
+    UNPADDED.decode(digits).ok()
 }
 
 pub(super) fn urldecode<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
