@@ -100,9 +100,11 @@ impl ShardScan {
         }
     }
 
-    /// Returns the smallest sort key of the records within `offsets`, so that the scan finishes a segment before one that overlaps it.
-    fn first_key(&self, span: RecordsSummary, offsets: OffsetRange) -> SortKey {
-        self.operator.first(&RecordsSummary { first_offset: span.first_offset.max(offsets.start), ..span })
+    /// Queues `source` under the smallest sort key of its records within `offsets`, so that the scan finishes a segment before one that
+    /// overlaps it.
+    fn push_pending(&mut self, source: PendingSource, span: RecordsSummary, offsets: OffsetRange) {
+        let first = self.operator.first(&RecordsSummary { first_offset: span.first_offset.max(offsets.start), ..span });
+        self.pending.push(Pending { span, offsets, first, source });
     }
 
     fn enqueue_entry(&mut self, entry: &ListEntry, offsets: OffsetRange) {
@@ -111,12 +113,7 @@ impl ShardScan {
             return;
         }
         if self.operator.may_hold(&span) {
-            self.pending.push(Pending {
-                span,
-                offsets,
-                first: self.first_key(span, offsets),
-                source: PendingSource::Entry(entry.clone()),
-            });
+            self.push_pending(PendingSource::Entry(entry.clone()), span, offsets);
         } else {
             self.pruning.segments.count(entry.segment_count(), Some(SkipReason::Range));
         }
@@ -137,12 +134,7 @@ impl ShardScan {
             return Some(SkipReason::Ids);
         }
         if skip.is_none() {
-            self.pending.push(Pending {
-                span,
-                offsets,
-                first: self.first_key(span, offsets),
-                source: PendingSource::Chunk(source),
-            });
+            self.push_pending(PendingSource::Chunk(source), span, offsets);
         }
         skip
     }
