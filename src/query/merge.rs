@@ -176,14 +176,10 @@ pub struct ResultMerger {
     cursor: Option<RecordId>,
 }
 
-fn labels(pairs: NameValuePairs) -> Labels {
-    Labels::new(pairs)
-}
-
 /// Converts a shard's records into result records.
 pub fn records(shard: ShardId, found: PartialRecords) -> Vec<ResultRecord> {
     let streams: Vec<(Arc<str>, Labels)> =
-        found.streams.into_iter().map(|stream| (stream.tenant.into(), labels(stream.labels))).collect();
+        found.streams.into_iter().map(|stream| (stream.tenant.into(), Labels::new(stream.labels))).collect();
     let answer = |record: super::partial::PartialRecord| {
         let (tenant, labels) = streams[record.stream as usize].clone();
         let super::partial::PartialRecord { offset, timestamp, line, metadata, parsed, .. } = record;
@@ -322,7 +318,7 @@ impl ResultMerger {
             }
             (MergeState::Series(held), PartialData::Series(found)) => {
                 self.bytes += found.iter().map(|set| pairs_bytes(set) + ITEM_BYTES).sum::<usize>();
-                held.extend(found.into_iter().map(labels));
+                held.extend(found.into_iter().map(Labels::new));
             }
             (MergeState::Overview(held), found) => {
                 self.bytes = held.add(found).ok_or_else(|| mismatch("has the wrong result type"))?;
@@ -530,7 +526,7 @@ impl RangeAccumulator {
 
 /// Adds the partial aggregates of one series. Returns the growth in memory.
 fn add_folds(held: &mut BTreeMap<Labels, SeriesAggregates>, series: PartialAggregateSeries) -> usize {
-    let held = held.entry(labels(series.labels)).or_default();
+    let held = held.entry(Labels::new(series.labels)).or_default();
     let mut grown = if held.is_empty() { ITEM_BYTES } else { 0 };
     for (run, fold) in series.folds {
         grown += match held.entry(run) {

@@ -16,7 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use detected::{DetectedFieldAccumulator, FieldsQuery, PartialField};
 use field_counts::{FieldCounts, FieldCountsQuery};
-use millpond_base::label::Labels;
 use millpond_base::limits;
 use patterns::{PartialPattern, PatternMiner, PatternsQuery};
 use serde::{Deserialize, Serialize};
@@ -29,7 +28,7 @@ use super::error::QueryError;
 use super::evaluate::Series;
 use super::merge::ResultData;
 use super::parser;
-use super::partial::{NameValuePairs, PartialData};
+use super::partial::PartialData;
 use super::plan::{self, EvalPoints, Query, ShardOperation, StreamsQuery, StreamsResultKind};
 
 /// A conservative estimate of the memory used by a label set or field, excluding its strings.
@@ -425,10 +424,6 @@ impl OverviewResult {
             }
         }
     }
-}
-
-fn labels(pairs: NameValuePairs) -> Labels {
-    Labels::new(pairs)
 }
 
 /// Divides [start, end) into time buckets, at least one.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use millpond_base::label::Labels;
 use serde::{Deserialize, Serialize};
 
-use super::{ITEM_BYTES, OverviewResult, labels};
+use super::{ITEM_BYTES, OverviewResult};
 use crate::ast::Matcher;
 use crate::evaluate::Series;
 use crate::partial::{NameValuePairs, pairs};
@@ -151,9 +151,9 @@ impl VolumeAccumulator {
 
     pub(super) fn merge(&mut self, found: PartialVolume) {
         self.chunks = self.chunks.saturating_add(found.chunks);
-        found.streams.into_iter().for_each(|stream| self.add_stream(&labels(stream)));
+        found.streams.into_iter().for_each(|stream| self.add_stream(&Labels::new(stream)));
         for (series, points) in found.series {
-            let series = labels(series);
+            let series = Labels::new(series);
             points.into_iter().for_each(|(bucket, amount)| self.add(&series, bucket, amount));
         }
     }
