@@ -63,7 +63,7 @@ fn series_bytes(series: &Series) -> usize {
 }
 
 fn set_bytes(labels: &Labels) -> usize {
-    labels.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() + ITEM_BYTES
+    labels.raw_bytes() + ITEM_BYTES
 }
 
 impl ResponseWriter {
