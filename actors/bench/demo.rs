@@ -31,7 +31,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::replication_status::{ReplicationHealth, ReplicationRecoveryTimes, wait_until_replicated};
-use super::traffic::{LoadProfile, ReadBackResult, WriteLoadGenerator};
+use super::traffic::{LoadProfile, ReadBackResult, WriteLoadGenerator, check_writers};
 
 /// Timeout for a node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -261,9 +261,7 @@ async fn wait_for_replication(
 ) -> Result<ReplicationRecoveryTimes> {
     let mut shown = BTreeSet::new();
     let look = |glance: &ReplicationHealth| {
-        while let Some(writer) = writers.try_join_next() {
-            writer.context("writer task failed")??;
-        }
+        check_writers(writers)?;
         for under_way in glance.moves.iter().filter(|under_way| shown.insert(under_way.id)) {
             let shard = &under_way.shard;
             match under_way.to {
@@ -364,9 +362,7 @@ async fn send_until(
 ) -> Result<()> {
     while Instant::now() < until {
         sleep(Duration::from_millis(100)).await;
-        while let Some(writer) = writers.try_join_next() {
-            writer.context("writer task failed")??;
-        }
+        check_writers(writers)?;
         let (bytes, took) = (traffic.acknowledged_bytes(), began.elapsed());
         let rate = bytes as f64 / 1e6 / took.as_secs_f64();
         bar.set_position(u64::try_from(took.as_millis()).unwrap_or(u64::MAX));

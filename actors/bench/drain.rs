@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::Args as ClapArgs;
 use millpond_api::nodes::{ClusterReport, MemberReport};
 use millpond_client::http::Client;
@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::replication_status::ReplicationHealth;
-use super::traffic::{LoadProfile, WriteLoadGenerator};
+use super::traffic::{LoadProfile, WriteLoadGenerator, check_writers};
 use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, lines, quantile, start};
 
 /// How long a request is retried.
@@ -68,9 +68,7 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
         drained.extend(of_round);
         attempts = attempts.max(traffic.most_attempts(&span));
         change(&cluster, node, "undrain").await?;
-        while let Some(writer) = writers.try_join_next() {
-            writer.context("writer task failed")??;
-        }
+        check_writers(&mut writers)?;
     }
     traffic.finish(writers).await?;
     drop(cluster);

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use clap::Args as ClapArgs;
 use millpond_client::http::Client;
 use millpond_testbed::local::{LocalCluster, wait_ready};
 use millpond_testbed::observe;
 use tokio::time::{Instant, sleep};
 
-use super::traffic::{LoadProfile, WriteLoadGenerator};
+use super::traffic::{LoadProfile, WriteLoadGenerator, check_writers};
 use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, READY_TIMEOUT, ScratchDir, lines, quantile, start};
 
 /// How long a request is retried.
@@ -64,14 +64,9 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
         every.extend(pauses);
         if args.silent { cluster.node(victim).thaw() } else { cluster.node(victim).start() }?;
         wait_ready(cluster.node(victim), &client, READY_TIMEOUT).await?;
-        while let Some(writer) = writers.try_join_next() {
-            writer.context("writer task failed")??;
-        }
+        check_writers(&mut writers)?;
     }
-    traffic.stop();
-    while let Some(writer) = writers.join_next().await {
-        writer.context("writer task failed")??;
-    }
+    traffic.finish(writers).await?;
     worst.sort_unstable();
     every.sort_unstable();
     let fault = if args.silent { "SIGSTOP" } else { "SIGKILL" };

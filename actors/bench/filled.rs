@@ -14,7 +14,7 @@ use millpond_testbed::observe;
 use tokio::time::{Instant, sleep};
 
 use super::settle::wait_until_settled;
-use super::traffic::{LoadProfile, WriteLoadGenerator};
+use super::traffic::{LoadProfile, WriteLoadGenerator, check_writers};
 use super::{ATTEMPT_TIMEOUT, CommonBenchArgs, READY_TIMEOUT, ScratchDir};
 
 /// Characters per generated line. Each is random base64 and carries six bits.
@@ -100,9 +100,7 @@ async fn fill(traffic: &WriteLoadGenerator, client: &Client, url: &str, sealed: 
         ensure!(at.elapsed() < STALLED_AFTER, "nothing was sealed for {STALLED_AFTER:?}");
         bar.set_position(most);
         sleep(POLL_INTERVAL).await;
-        while let Some(writer) = writers.try_join_next() {
-            writer.context("writer task failed")??;
-        }
+        check_writers(&mut writers)?;
     }
     bar.finish_and_clear();
     traffic.finish(writers).await

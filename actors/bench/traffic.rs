@@ -143,6 +143,14 @@ pub(crate) struct ReadBackResult {
     pub(crate) altered_examples: Vec<String>,
 }
 
+/// Fails if a writer has failed so far. Does not wait for those that still run.
+pub(crate) fn check_writers(writers: &mut JoinSet<Result<()>>) -> Result<()> {
+    while let Some(writer) = writers.try_join_next() {
+        writer.context("writer task failed")??;
+    }
+    Ok(())
+}
+
 impl WriteLoadGenerator {
     /// Splits the lines into streams and discovers each stream's shard by sending one record.
     ///
@@ -183,7 +191,7 @@ impl WriteLoadGenerator {
         self.shared.streams.iter().map(|stream| stream.shard).collect()
     }
 
-    /// Starts the writers; they run until [`WriteLoadGenerator::stop`].
+    /// Starts the writers; they run until [`WriteLoadGenerator::finish`].
     pub(crate) fn start(&self, pressure: LoadProfile) -> JoinSet<Result<()>> {
         self.shared.stop.store(false, Ordering::Relaxed);
         let (mut writers, shards) = (JoinSet::new(), self.shards());
@@ -200,14 +208,9 @@ impl WriteLoadGenerator {
         writers
     }
 
-    /// Signals every writer to stop after its current request.
-    pub(crate) fn stop(&self) {
-        self.shared.stop.store(true, Ordering::Relaxed);
-    }
-
-    /// Stops the writers and waits for them. Fails if any writer failed.
+    /// Stops each writer after its current request, and waits for them. Fails if any writer failed.
     pub(crate) async fn finish(&self, mut writers: JoinSet<Result<()>>) -> Result<()> {
-        self.stop();
+        self.shared.stop.store(true, Ordering::Relaxed);
         while let Some(writer) = writers.join_next().await {
             writer.context("writer task failed")??;
         }
