@@ -11,7 +11,7 @@ use tracing::{Dispatch, dispatcher, info, info_span};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::{fmt, registry};
 
-use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, READY_TIMEOUT, ScratchDir, quantile, start};
+use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, READY_TIMEOUT, ScratchDir, median, start};
 
 /// Target time of one event on the calling thread, in microseconds.
 const EVENT_MICROS_MAX: f64 = 2.0;
@@ -80,10 +80,8 @@ fn measure(client: &Client, passes: u32) -> Result<EventCosts> {
         times[3].push(pass(&dropping));
         flush(&full_guard)?;
     }
-    let [baseline, queued, stored, dropped] = times.map(|mut times| {
-        times.sort_unstable();
-        quantile(&times, 0.5).as_secs_f64() * 1e6 / f64::from(EVENTS_PER_PASS)
-    });
+    let [baseline, queued, stored, dropped] =
+        times.map(|times| median(times).as_secs_f64() * 1e6 / f64::from(EVENTS_PER_PASS));
     Ok(EventCosts { baseline, queued, stored, dropped })
 }
 

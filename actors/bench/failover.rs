@@ -11,7 +11,7 @@ use millpond_testbed::observe;
 use tokio::time::{Instant, sleep};
 
 use super::traffic::{LoadProfile, WriteLoadGenerator, check_writers};
-use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, READY_TIMEOUT, ScratchDir, lines, quantile, start};
+use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, READY_TIMEOUT, ScratchDir, lines, median, quantile, start};
 
 /// How long a request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -68,7 +68,6 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     }
     traffic.finish(writers).await?;
     worst.sort_unstable();
-    every.sort_unstable();
     let fault = if args.silent { "SIGSTOP" } else { "SIGKILL" };
     let bench = format!("Failover after {fault}: 3 nodes, 16 shards, {} rounds", args.rounds);
     let mut report = BenchReport::new(bench, format!("{what}; each shard receives one 16 KiB request at a time"));
@@ -77,7 +76,7 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
         "time until all affected shards accept writes, slowest round",
         worst.last().copied().unwrap_or_default(),
     );
-    report.milliseconds("time until an affected shard accepts writes, median across shards", quantile(&every, 0.5));
+    report.milliseconds("time until an affected shard accepts writes, median across shards", median(every));
     let totals = traffic.totals();
     report.figure("write retries", totals.retries as f64, "");
     report.figure("records acknowledged", totals.acknowledged as f64, "");

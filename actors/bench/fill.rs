@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::filled::{ClusterFillSpec, FilledCluster, RETRY_TIMEOUT};
 use super::settle::NodeDataSize;
 use super::traffic::LoadProfile;
-use super::{BenchReport, CommonBenchArgs, READY_TIMEOUT, quantile};
+use super::{BenchReport, CommonBenchArgs, READY_TIMEOUT, median, quantile};
 
 const NODE: u64 = 1;
 /// Bytes of lines per 100 bytes of WAL. Random base64 compresses to three quarters of its size.
@@ -75,7 +75,6 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     }
     drop(filled);
     ready.sort_unstable();
-    read.sort_unstable();
     let NodeDataSize { head_bytes, segments, segment_bytes, .. } = held;
     let logged = head_bytes * 100 / LINES_PER_WAL_PERCENT;
     let data = format!(
@@ -83,7 +82,7 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
          {logged} of the WAL's {log_bytes} bytes"
     );
     let mut report = BenchReport::new(format!("Restart after SIGKILL: 1 node, {} rounds", args.rounds), data);
-    let baseline = quantile(&read, 0.5).as_secs_f64();
+    let baseline = median(read).as_secs_f64();
     report.figure_over("time from restart until ready, median", quantile(&ready, 0.5).as_secs_f64(), "s", baseline);
     report.figure(
         "time from restart until ready, maximum",

@@ -288,6 +288,19 @@ fn lines(common: &CommonBenchArgs) -> Result<(Vec<InputLogLine>, String)> {
     Ok((lines, format!("{count} lines from {}", path.file_name().unwrap_or_default().display())))
 }
 
+fn median(mut times: Vec<Duration>) -> Duration {
+    times.sort_unstable();
+    quantile(&times, 0.5)
+}
+
+/// Returns the median of each of the samples' values. Panics if there is no sample.
+fn column_medians<const N: usize>(mut samples: Vec<[f64; N]>) -> [f64; N] {
+    std::array::from_fn(|at| {
+        samples.sort_by(|a, b| a[at].total_cmp(&b[at]));
+        samples[samples.len() / 2][at]
+    })
+}
+
 /// Returns the quantile `of` (0 to 1) of sorted values.
 fn quantile(sorted: &[Duration], of: f64) -> Duration {
     let at = ((sorted.len() as f64 * of) as usize).min(sorted.len().saturating_sub(1));

@@ -12,7 +12,7 @@ use millpond_testbed::local::LocalNode;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::quantile;
+use super::median;
 use super::queries::{BenchQuery, LIMIT, check};
 
 /// Number of warm runs per query, after one warm-up. Slow queries run fewer times, but at least `RUNS_MIN`.
@@ -80,8 +80,7 @@ impl QueryRunner<'_> {
         }
         let cpu =
             self.node.cpu()?.saturating_sub(before) / u32::try_from(times.len()).expect("the run count fits in u32");
-        times.sort_unstable();
-        Ok((quantile(&times, 0.5), cpu))
+        Ok((median(times), cpu))
     }
 
     /// Runs the query with `explain=true` and summarizes what it read and where the time went.

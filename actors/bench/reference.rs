@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use regex::bytes::Regex;
 
 use super::data_set::{DataSetRow, LineCompressor, QueryBenchDataSet};
-use super::quantile;
+use super::median;
 
 /// The patterns that the benchmark queries search for.
 pub(super) const SUBSTRING: &str = "12.34.5";
@@ -108,7 +108,7 @@ impl GrepBaselineTool {
     /// Returns the median time to count the matching lines of an uncompressed file, on one core.
     pub(super) fn time_search(self, path: &Path, expression: &str) -> Result<Duration> {
         let regex = ascii(expression)?;
-        median(RUNS.0, || match self {
+        median_time(RUNS.0, || match self {
             Self::Commands => run(Command::new("rg").args(["-c", expression]).arg(path)),
             Self::Crates => search(&mut open(path, 0)?, &regex).map(drop),
         })
@@ -207,7 +207,7 @@ impl PlainTextDataSet {
         let searched = |(name, expression): (&'static str, String)| {
             let regex = ascii(&expression)?;
             let raw = searcher.time_search(&self.path, &expression)?;
-            let decompressed = median(RUNS.1, || match searcher {
+            let decompressed = median_time(RUNS.1, || match searcher {
                 GrepBaselineTool::Commands => {
                     let piped = r#"zstd -dc "$1" | rg -c "$2""#;
                     run(Command::new("sh").args(["-c", piped, "sh"]).arg(&self.compressed).arg(&expression))
@@ -223,15 +223,14 @@ impl PlainTextDataSet {
     }
 }
 
-fn median(runs: usize, work: impl Fn() -> Result<()>) -> Result<Duration> {
+fn median_time(runs: usize, work: impl Fn() -> Result<()>) -> Result<Duration> {
     let mut times = Vec::with_capacity(runs);
     for _ in 0..runs {
         let began = Instant::now();
         work()?;
         times.push(began.elapsed());
     }
-    times.sort_unstable();
-    Ok(quantile(&times, 0.5))
+    Ok(median(times))
 }
 
 /// Runs a search command. `rg` exits with 1 if it finds nothing, which is not an error.

@@ -17,7 +17,7 @@ use millpond_core::id::{RaftIndex, ReplicaId, ShardId, Term};
 use millpond_core::storage::wal::{RaftLogOp, Wal, WalOptions};
 use millpond_core::units::bytes_argument;
 
-use super::{BenchReport, CommonBenchArgs, ScratchDir, quantile};
+use super::{BenchReport, CommonBenchArgs, ScratchDir, median};
 
 /// Payload bytes per group commit.
 const GROUP_BYTES: u64 = 4 << 20;
@@ -63,9 +63,8 @@ pub(super) fn run(args: &Args) -> Result<BenchReport> {
         logged.push(write_wal(&scratch.0.join(format!("log-{round}")), args, &payload, random.next_u64())?);
     }
     let rate = |rounds: &[WalBenchRound]| {
-        let mut times: Vec<Duration> = rounds.iter().map(|round| round.took).collect();
-        times.sort_unstable();
-        rounds[0].payload as f64 / 1e6 / quantile(&times, 0.5).as_secs_f64()
+        let took = median(rounds.iter().map(|round| round.took).collect());
+        rounds[0].payload as f64 / 1e6 / took.as_secs_f64()
     };
     let data = format!("{ROUNDS} rounds of {} bytes in entries of {} bytes, {SHARDS} shards", args.bytes, args.entry);
     let mut report = BenchReport::new("Write-ahead log (WAL)", data);

@@ -8,7 +8,7 @@ use millpond_store::ListedObject;
 use super::bucket::BenchBucket;
 use super::cluster::TierCluster;
 use super::month::Month;
-use crate::{BenchReport, quantile};
+use crate::{BenchReport, column_medians, median};
 
 /// The number of trace ids that are searched for. Every other one only fills the cache.
 pub(super) const TRACE_IDS: usize = 80;
@@ -17,11 +17,6 @@ const REQUESTS_PER_HIT_MAX: f64 = 3.0;
 const SCAN_FRACTION_MIN: f64 = 0.7;
 /// The number of scans and downloads of which the median is reported.
 const ROUNDS: usize = 3;
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
-}
 
 /// The results on local data.
 pub(super) struct LocalReads {
@@ -37,8 +32,7 @@ async fn search(cluster: &TierCluster, month: &Month, first: usize, mut found: i
         latencies.push(month.find(cluster, id).await?);
         found();
     }
-    latencies.sort_unstable();
-    Ok(quantile(&latencies, 0.5))
+    Ok(median(latencies))
 }
 
 impl LocalReads {
@@ -48,10 +42,9 @@ impl LocalReads {
             cluster.restart().await?;
             scans.push(month.scan(cluster).await?);
         }
-        scans.sort_unstable();
         search(cluster, month, 0, || {}).await?;
         let search = search(cluster, month, 1, || {}).await?;
-        Ok(Self { stored_bytes: cluster.stored_bytes().await?, scan: quantile(&scans, 0.5), search })
+        Ok(Self { stored_bytes: cluster.stored_bytes().await?, scan: median(scans), search })
     }
 }
 
@@ -116,8 +109,7 @@ impl TieredReads<'_> {
                 [traffic.connections, traffic.requests, traffic.bytes].map(|count| count as f64);
             rounds.push([stored / took.as_secs_f64() / 1e6, download / 1e6, connections, requests, bytes / 1e6]);
         }
-        let [scan, download, connections, requests, megabytes] =
-            std::array::from_fn(|at| median(rounds.iter().map(|round| round[at]).collect()));
+        let [scan, download, connections, requests, megabytes] = column_medians(rounds);
         let local = stored / self.local.scan.as_secs_f64() / 1e6;
         report
             .figure_over("scan of tiered data, empty cache: rate", scan, "MB/s stored", download)

@@ -26,7 +26,7 @@ use self::cluster::YearCluster;
 use self::files::HistoryFiles;
 use self::history::{History, PODS, SHARDS};
 use self::query::WrongAnswer;
-use super::{BenchReport, CommonBenchArgs, ScratchDir};
+use super::{BenchReport, CommonBenchArgs, ScratchDir, column_medians};
 
 /// A measurement is not repeated once it has taken this long.
 const REPEAT_FOR: Duration = Duration::from_secs(20);
@@ -139,10 +139,7 @@ async fn medians<const N: usize>(times: usize, mut sample: impl AsyncFnMut() -> 
     while samples.len() < times && began.elapsed() < REPEAT_FOR {
         samples.push(sample().await?);
     }
-    Ok(std::array::from_fn(|at| {
-        samples.sort_by(|a, b| a[at].total_cmp(&b[at]));
-        samples[samples.len() / 2][at]
-    }))
+    Ok(column_medians(samples))
 }
 
 fn milliseconds(took: Duration) -> f64 {
