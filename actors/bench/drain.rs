@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::replication_status::ReplicationHealth;
 use super::traffic::{LoadProfile, WriteLoadGenerator, check_writers};
-use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, lines, quantile, start};
+use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, lines, milliseconds, quantile, start};
 
 /// How long a request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -72,16 +72,15 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     }
     traffic.finish(writers).await?;
     drop(cluster);
-    baseline_pauses.sort_unstable();
     drained.sort_unstable();
     let mut report = BenchReport::new(
         format!("Draining a node: 4 nodes, 16 shards, {} drains", args.rounds),
         format!("{what}; each shard receives one {REQUEST_BYTES}-byte request at a time"),
     );
-    let millis = |of: Option<&Duration>| of.copied().unwrap_or_default().as_secs_f64() * 1e3;
-    let baseline = millis(baseline_pauses.last());
+    let baseline = milliseconds(baseline_pauses.into_iter().max().unwrap_or_default());
     report
-        .figure_over("longest write pause of any shard during a drain", millis(drained.last()), "ms", baseline)
+        .milliseconds("longest write pause of any shard during a drain", drained.last().copied().unwrap_or_default())
+        .relative_to(baseline)
         .at_most(5e3);
     report.figure("baseline: longest write pause in the 5 s before a drain", baseline, "ms");
     report.milliseconds("longest write pause during a drain, median across shards", quantile(&drained, 0.5));

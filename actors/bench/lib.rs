@@ -288,6 +288,10 @@ fn lines(common: &CommonBenchArgs) -> Result<(Vec<InputLogLine>, String)> {
     Ok((lines, format!("{count} lines from {}", path.file_name().unwrap_or_default().display())))
 }
 
+fn milliseconds(took: Duration) -> f64 {
+    took.as_secs_f64() * 1e3
+}
+
 fn median(mut times: Vec<Duration>) -> Duration {
     times.sort_unstable();
     quantile(&times, 0.5)

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::filled::{ClusterFillSpec, FilledCluster, RETRY_TIMEOUT};
 use super::replication_status::{ReplicationRecoveryTimes, wait_until_replicated};
 use super::traffic::LoadProfile;
-use super::{BenchReport, CommonBenchArgs, quantile};
+use super::{BenchReport, CommonBenchArgs, milliseconds, quantile};
 
 /// The node to kill.
 const LOST: u64 = 4;
@@ -137,13 +137,8 @@ async fn under_load(args: &Args, report: &mut BenchReport) -> Result<()> {
     let copied = filled.sealed as f64 / 1e6 / took.as_secs_f64();
     report.figure(&format!("re-replication throughput with {load} MB/s of writes"), copied, "MB/s");
     let (before, during) = (traffic.latencies(&baseline_span), traffic.latencies(&loss.copying()));
-    let baseline = quantile(&before, 0.99).as_secs_f64() * 1e3;
-    report.figure_over(
-        "write latency during re-replication, p99",
-        quantile(&during, 0.99).as_secs_f64() * 1e3,
-        "ms",
-        baseline,
-    );
+    let baseline = milliseconds(quantile(&before, 0.99));
+    report.milliseconds("write latency during re-replication, p99", quantile(&during, 0.99)).relative_to(baseline);
     report.figure("baseline: write latency before the node was lost, p99", baseline, "ms");
     report.milliseconds("write latency during re-replication, p50", quantile(&during, 0.5));
     report.milliseconds("baseline: write latency before the node was lost, p50", quantile(&before, 0.5));

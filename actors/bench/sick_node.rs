@@ -8,7 +8,7 @@ use millpond_client::http::Client;
 use tokio::time::{Instant, sleep};
 
 use super::traffic::{LoadProfile, WriteLoadGenerator};
-use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, quantile, start_with};
+use super::{ATTEMPT_TIMEOUT, BenchReport, CommonBenchArgs, ScratchDir, milliseconds, quantile, start_with};
 
 /// The length of each phase: healthy, reacting to the fault, and settled.
 const PHASE: Duration = Duration::from_secs(10);
@@ -55,10 +55,9 @@ pub(super) async fn measure(common: &CommonBenchArgs, lines: &[InputLogLine], re
                 .unwrap_or_default()
         };
         let p99 = |span| quantile(&traffic.latencies(&span), 0.99);
-        let millis = |duration: Duration| duration.as_secs_f64() * 1e3;
         let longest =
             report.milliseconds(&format!("{name}: longest pause of a shard's writes"), pause(began..Instant::now()));
-        longest.relative_to(millis(pause(began - PHASE..began))).at_most(if matches!(fault, Fault::BrokenLink) {
+        longest.relative_to(milliseconds(pause(began - PHASE..began))).at_most(if matches!(fault, Fault::BrokenLink) {
             5e3
         } else {
             3e3
@@ -67,9 +66,9 @@ pub(super) async fn measure(common: &CommonBenchArgs, lines: &[InputLogLine], re
         report.milliseconds(&format!("{name}: write p99 before the fault"), healthy);
         let settled =
             report.milliseconds(&format!("{name}: write p99 from 10 s on"), p99(began + PHASE..Instant::now()));
-        settled.relative_to(millis(healthy));
+        settled.relative_to(milliseconds(healthy));
         if matches!(fault, Fault::SlowDisk) {
-            settled.at_most(2.0 * millis(healthy));
+            settled.at_most(2.0 * milliseconds(healthy));
         }
         report.figure(&format!("{name}: write retries"), traffic.totals().retries as f64, "");
     }

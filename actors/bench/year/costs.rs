@@ -14,8 +14,8 @@ use tokio_tungstenite::tungstenite::Message;
 use super::cluster::{REHOME_AFTER, YearCluster};
 use super::history::{HOUR, History};
 use super::query::{ALL_PODS, Expected, HistoryQuery};
-use super::{Measurer, days, medians, milliseconds};
-use crate::BenchReport;
+use super::{Measurer, days, medians};
+use crate::{BenchReport, milliseconds};
 
 /// The factor by which a cost may grow with ten times the history.
 const GROWTH_MAX: f64 = 1.25;

@@ -142,10 +142,6 @@ async fn medians<const N: usize>(times: usize, mut sample: impl AsyncFnMut() -> 
     Ok(column_medians(samples))
 }
 
-fn milliseconds(took: Duration) -> f64 {
-    took.as_secs_f64() * 1e3
-}
-
 #[cfg(test)]
 mod tests {
     use anyhow::anyhow;

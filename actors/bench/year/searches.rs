@@ -10,7 +10,8 @@ use serde_json::Value;
 use super::cluster::YearCluster;
 use super::history::{DAY, HOUR, History, HistoryRecord};
 use super::query::{ALL_PODS, Answered, Expected, HistoryQuery};
-use super::{Measurer, medians, milliseconds};
+use super::{Measurer, medians};
+use crate::milliseconds;
 
 const TRACE_MILLISECONDS_MAX: f64 = 1_000.0;
 const REPLICA_PERCENT_MAX: f64 = 40.0;
