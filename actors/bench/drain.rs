@@ -49,20 +49,17 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     };
     let mut writers = traffic.start(pressure);
     let (mut baseline_pauses, mut drained, mut attempts) = (Vec::new(), Vec::new(), 0);
-    let pauses = |span: &std::ops::Range<Instant>| -> Vec<Duration> {
-        traffic.shards().into_iter().filter_map(|shard| traffic.longest_pause(shard, span)).collect()
-    };
     for round in 0..args.rounds {
         let node = round % cluster.nodes.len() as u64 + 1;
         wait_until_leading(&cluster, &client, node).await?;
         let from = Instant::now();
         sleep(BASELINE_DURATION).await;
         let began = Instant::now();
-        baseline_pauses.extend(pauses(&(from..began)));
+        baseline_pauses.extend(traffic.longest_pauses(&(from..began)));
         change(&cluster, node, "drain").await?;
         wait_until_empty(&cluster, &client, node).await?;
         let span = began..Instant::now();
-        let of_round = pauses(&span);
+        let of_round = traffic.longest_pauses(&span);
         let longest = of_round.iter().max().copied().unwrap_or_default();
         eprintln!("round {}: node {node} empty after {:?}, longest pause {longest:?}", round + 1, began.elapsed());
         drained.extend(of_round);

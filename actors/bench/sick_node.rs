@@ -46,14 +46,7 @@ pub(super) async fn measure(common: &CommonBenchArgs, lines: &[InputLogLine], re
         let began = Instant::now();
         sleep(2 * PHASE).await;
         traffic.finish(writers).await.context(name)?;
-        let pause = |span| {
-            traffic
-                .shards()
-                .into_iter()
-                .filter_map(|shard| traffic.longest_pause(shard, &span))
-                .max()
-                .unwrap_or_default()
-        };
+        let pause = |span| traffic.longest_pauses(&span).into_iter().max().unwrap_or_default();
         let p99 = |span| quantile(&traffic.latencies(&span), 0.99);
         let longest =
             report.milliseconds(&format!("{name}: longest pause of a shard's writes"), pause(began..Instant::now()));

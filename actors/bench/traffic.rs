@@ -294,6 +294,11 @@ impl WriteLoadGenerator {
         times.windows(2).filter(|pair| span.contains(&pair[1].at)).map(|pair| pair[1].at - pair[0].at).max()
     }
 
+    /// Returns the [`Self::longest_pause`] of each shard that has one.
+    pub(crate) fn longest_pauses(&self, span: &Range<Instant>) -> Vec<Duration> {
+        self.shards().into_iter().filter_map(|shard| self.longest_pause(shard, span)).collect()
+    }
+
     /// Returns the sorted latencies of the requests acknowledged within `span`, measured from their scheduled send time.
     pub(crate) fn latencies(&self, span: &Range<Instant>) -> Vec<Duration> {
         let ledger = self.ledger();
