@@ -13,6 +13,7 @@ use millpond_base::limits::{KEYS_PER_CHUNK, SNAPSHOT_VALUE_BYTES_MAX};
 use millpond_base::mutant;
 
 use super::ShardError;
+use super::command::field;
 
 const ENTRY_BYTES: usize = 44;
 
@@ -299,10 +300,6 @@ impl IdempotencyKeys {
     pub(super) fn capture(&self) -> IdempotencyKeyList {
         self.list.clone()
     }
-}
-
-fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    bytes[at..at + N].try_into().expect("the field is within the entry")
 }
 
 #[cfg(test)]
