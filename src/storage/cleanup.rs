@@ -145,7 +145,7 @@ fn unreferenced(
     Ok(candidates)
 }
 
-fn list(disk: &dyn Disk, shard: ShardId) -> Result<Vec<String>, SegmentError> {
+pub(super) fn list(disk: &dyn Disk, shard: ShardId) -> Result<Vec<String>, SegmentError> {
     let dir = shard_dir(shard);
     disk.list(&dir).map_err(failed("list", &dir))
 }

@@ -17,10 +17,11 @@ use millpond_base::id::{Offset, ShardId};
 use millpond_base::limits::SCRUB_CHUNK_BYTES;
 
 use super::bundle;
+use super::cleanup;
 use super::disk::{Disk, remove_if_exists};
 use super::error::FileError;
 use super::scrub::{FileDamage, ScrubProgress, scrub_targets, start_bundle_scrub};
-use super::segment::{self, Segment, SegmentError, shard_dir};
+use super::segment::{Segment, SegmentError, shard_dir};
 use super::snapshot::{self, SnapshotError, failed};
 use super::snapshot_edit::SegmentReplacement;
 use super::snapshot_transfer::{self, FileChecksum, PART_SUFFIX};
@@ -114,8 +115,7 @@ pub(crate) fn recover_segments(
     if let Some(segments) = unless_damaged(bundle::segments_of(disk, shard, bundle))? {
         return Ok(Some(segments));
     }
-    let dir = shard_dir(shard);
-    let names = disk.list(&dir).map_err(segment::failed("list", &dir))?;
+    let names = cleanup::list(disk, shard)?;
     let mut found: Vec<_> = names.iter().filter_map(|name| segment_offsets(name)).collect();
     // Inputs of a compaction may not have been deleted yet, so prefer the widest segment.
     found.sort_by_key(|(from, to)| (*from, Reverse(*to)));
@@ -139,8 +139,8 @@ pub fn replacement_name(name: &str) -> String {
 
 /// Deletes partly fetched repair files left by an earlier run of the replica.
 pub fn remove_replacements(disk: &dyn Disk, shard: ShardId) -> Result<(), SnapshotError> {
-    let (dir, end) = (shard_dir(shard), format!("{REPAIR_SUFFIX}{PART_SUFFIX}"));
-    for name in disk.list(&dir).map_err(failed("list", &dir))?.iter().filter(|name| name.ends_with(&end)) {
+    let end = format!("{REPAIR_SUFFIX}{PART_SUFFIX}");
+    for name in snapshot::file_names(disk, shard)?.iter().filter(|name| name.ends_with(&end)) {
         remove_part(disk, shard, name)?;
     }
     Ok(())

@@ -24,6 +24,7 @@
 //! A file is written under a temporary name, synced and renamed, and then its directory is synced, so a file with the final name is
 //! complete. It is read through an overlay, so opening it never changes it. This module does not interpret keys, streams, conf or state.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -242,7 +243,7 @@ pub fn latest_metadata(disk: &dyn Disk) -> Result<LatestSnapshot<StoredMetadataS
 /// call.
 pub fn remove_older(disk: &dyn Disk, shard: ShardId, registered: RaftIndex) -> Result<(), SnapshotError> {
     let dir = shard_dir(shard);
-    for name in disk.list(&dir).map_err(failed("list", &dir))? {
+    for name in file_names(disk, shard)? {
         let unfinished = name.starts_with("snapshot-") && name.ends_with(".redb.tmp");
         if unfinished || index_of(&name).is_some_and(|index| index < registered) {
             let path = format!("{dir}/{name}");
@@ -266,14 +267,18 @@ pub(super) fn index_of(name: &str) -> Option<RaftIndex> {
     name.strip_prefix("snapshot-")?.strip_suffix(".redb")?.parse().ok().map(RaftIndex)
 }
 
+/// Returns the names of the files in a group's directory.
+pub(super) fn file_names(disk: &dyn Disk, shard: ShardId) -> Result<BTreeSet<String>, SnapshotError> {
+    let dir = shard_dir(shard);
+    Ok(disk.list(&dir).map_err(failed("list", &dir))?.into_iter().collect())
+}
+
 fn find_latest<T>(
     disk: &dyn Disk,
     shard: ShardId,
     read: impl Fn(RaftIndex) -> Result<T, SnapshotError>,
 ) -> Result<LatestSnapshot<T>, SnapshotError> {
-    let dir = shard_dir(shard);
-    let names = disk.list(&dir).map_err(failed("list", &dir))?;
-    let mut indexes: Vec<RaftIndex> = names.iter().filter_map(|name| index_of(name)).collect();
+    let mut indexes: Vec<RaftIndex> = file_names(disk, shard)?.iter().filter_map(|name| index_of(name)).collect();
     indexes.sort_unstable();
     let mut damaged = Vec::new();
     for index in indexes.into_iter().rev() {

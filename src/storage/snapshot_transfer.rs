@@ -26,7 +26,7 @@ use super::bundle;
 use super::disk::{Disk, DiskFile, OpenMode, is_sync_due, remove_if_exists, remove_unless_leased};
 use super::repair::REPAIR_SUFFIX;
 use super::segment::{SegmentError, hash_in_chunks, shard_dir};
-use super::snapshot::{self, SnapshotError, failed};
+use super::snapshot::{self, SnapshotError, failed, file_names};
 
 /// The suffix of a partially transferred file.
 pub const PART_SUFFIX: &str = ".part";
@@ -144,7 +144,7 @@ pub fn describe_newest(disk: &dyn Disk, shard: ShardId) -> Result<Option<Snapsho
 
 /// Returns whether a snapshot's file and the files that it lists exist.
 pub fn all_files_exist(disk: &dyn Disk, shard: ShardId, snapshot: &SnapshotDescription) -> Result<bool, SnapshotError> {
-    let names = names(disk, shard)?;
+    let names = file_names(disk, shard)?;
     let listed = snapshot.segments.iter().map(SegmentMeta::name).chain(snapshot.bundles.iter().map(BundleMeta::name));
     Ok(listed.chain([snapshot::name(snapshot.position.index)]).all(|name| names.contains(&name)))
 }
@@ -166,7 +166,7 @@ pub fn read_chunk(disk: &dyn Disk, path: &str, offset: u64, len: usize) -> Resul
 
 /// Lists a group's files and the segments of its newest snapshot.
 pub fn list_local(disk: &dyn Disk, shard: ShardId) -> Result<LocalShardFiles, SnapshotError> {
-    let (dir, names) = (shard_dir(shard), names(disk, shard)?);
+    let (dir, names) = (shard_dir(shard), file_names(disk, shard)?);
     let newest =
         snapshot::latest(disk, shard)?.newest.map(|stored| (stored.snapshot.segments, stored.snapshot.bundles));
     let (segments, mut bundles) = newest.unwrap_or_default();
@@ -255,7 +255,7 @@ pub fn install(disk: &dyn Disk, incoming: &ReceivedSnapshot) -> Result<SnapshotI
     let current_name = |name: &str| {
         if incoming.part_files.contains(name) { format!("{name}{PART_SUFFIX}") } else { name.to_owned() }
     };
-    let names = names(disk, shard)?;
+    let names = file_names(disk, shard)?;
     let needed = incoming.segments.iter().map(SegmentMeta::name).chain([snapshot_name.clone()]);
     let needed = needed.chain(incoming.kept_bundles.iter().map(BundleMeta::name));
     if let Some(lacking) = needed.map(|name| current_name(&name)).find(|name| !names.contains(name)) {
@@ -324,7 +324,7 @@ fn has_same_records(snapshot: &ShardSnapshot, incoming: &ReceivedSnapshot) -> bo
 
 /// Deletes all files of a group whose replica was removed. Returns `false` if leased files remain for a later call.
 pub fn clear(disk: &dyn Disk, shard: ShardId) -> Result<bool, SnapshotError> {
-    let (dir, names_before) = (shard_dir(shard), names(disk, shard)?);
+    let (dir, names_before) = (shard_dir(shard), file_names(disk, shard)?);
     for name in &names_before {
         let path = format!("{dir}/{name}");
         remove_unless_leased(disk, &path).map_err(failed("remove", &path))?;
@@ -332,24 +332,20 @@ pub fn clear(disk: &dyn Disk, shard: ShardId) -> Result<bool, SnapshotError> {
     if !names_before.is_empty() {
         disk.sync_dir(&dir).map_err(failed("sync", &dir))?;
     }
-    Ok(names(disk, shard)?.is_empty())
+    Ok(file_names(disk, shard)?.is_empty())
 }
 
 /// Deletes the leftovers of unfinished transfers, except the scrubber's repair files, which it deletes itself.
 fn remove_part_files(disk: &dyn Disk, shard: ShardId) -> Result<(), SnapshotError> {
     let dir = shard_dir(shard);
     let repair_suffix = format!("{REPAIR_SUFFIX}{PART_SUFFIX}");
-    for name in names(disk, shard)?.iter().filter(|name| name.ends_with(PART_SUFFIX) && !name.ends_with(&repair_suffix))
+    for name in
+        file_names(disk, shard)?.iter().filter(|name| name.ends_with(PART_SUFFIX) && !name.ends_with(&repair_suffix))
     {
         let path = format!("{dir}/{name}");
         remove_if_exists(disk, &path).map_err(failed("remove", &path))?;
     }
     Ok(())
-}
-
-fn names(disk: &dyn Disk, shard: ShardId) -> Result<BTreeSet<String>, SnapshotError> {
-    let dir = shard_dir(shard);
-    Ok(disk.list(&dir).map_err(failed("list", &dir))?.into_iter().collect())
 }
 
 #[cfg(test)]
