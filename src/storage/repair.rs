@@ -276,7 +276,7 @@ fn rename_part(disk: &dyn Disk, shard: ShardId, part: &str, name: &str) -> Resul
     disk.sync_dir(&dir).map_err(failed("sync", &dir))
 }
 
-fn remove_part(disk: &dyn Disk, shard: ShardId, part: &str) -> Result<(), SnapshotError> {
+pub(super) fn remove_part(disk: &dyn Disk, shard: ShardId, part: &str) -> Result<(), SnapshotError> {
     let path = format!("{}/{part}", shard_dir(shard));
     remove_if_exists(disk, &path).map_err(failed("remove", &path))
 }

@@ -24,7 +24,7 @@ use millpond_base::id::{Offset, ShardId};
 
 use super::bundle;
 use super::disk::{Disk, DiskFile, OpenMode, is_sync_due, remove_if_exists, remove_unless_leased};
-use super::repair::REPAIR_SUFFIX;
+use super::repair::{REPAIR_SUFFIX, remove_part};
 use super::segment::{SegmentError, hash_in_chunks, shard_dir};
 use super::snapshot::{self, SnapshotError, failed, file_names};
 
@@ -337,13 +337,11 @@ pub fn clear(disk: &dyn Disk, shard: ShardId) -> Result<bool, SnapshotError> {
 
 /// Deletes the leftovers of unfinished transfers, except the scrubber's repair files, which it deletes itself.
 fn remove_part_files(disk: &dyn Disk, shard: ShardId) -> Result<(), SnapshotError> {
-    let dir = shard_dir(shard);
     let repair_suffix = format!("{REPAIR_SUFFIX}{PART_SUFFIX}");
     for name in
         file_names(disk, shard)?.iter().filter(|name| name.ends_with(PART_SUFFIX) && !name.ends_with(&repair_suffix))
     {
-        let path = format!("{dir}/{name}");
-        remove_if_exists(disk, &path).map_err(failed("remove", &path))?;
+        remove_part(disk, shard, name)?;
     }
     Ok(())
 }
