@@ -83,6 +83,9 @@ pub struct RestoreOrigin {
     /// The stores that the newest backups of the cluster and of its relatives name.
     #[serde(default)]
     pub later_stores: Vec<String>,
+    /// The directories of tiers that those backups name.
+    #[serde(default)]
+    pub later_tiers: Vec<String>,
     /// Each shard's first offset that the backup lacks.
     pub ends: Vec<u64>,
     /// When the backup began, in nanoseconds since the Unix epoch.
@@ -99,6 +102,7 @@ impl RestoreOrigin {
             store,
             history: manifest.history.clone(),
             later_stores: Vec::new(),
+            later_tiers: Vec::new(),
             ends: ends.collect(),
             began,
         }

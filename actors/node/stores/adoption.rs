@@ -315,7 +315,7 @@ impl StorageHandle {
             return Err(Refused(
                 if self.former_tiers(cluster.catalogue()).await?.iter().any(|former| url.is(former)) {
                     format!(
-                        "{url} is a copy that a recovery made for another cluster. If none uses it, remove it with the store's tools"
+                        "{url} is a copy that a recovery or a restore made for another cluster. If none uses it, remove it with the store's tools"
                     )
                 } else {
                     format!("{url} has no backups, and is no store of this cluster{tier}; check its spelling")

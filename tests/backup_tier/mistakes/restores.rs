@@ -396,3 +396,39 @@ async fn a_repair_names_and_marks_a_damaged_object_of_the_backups() {
     assert!(lost.contains("from a copy of that store"), "{lost}");
     assert_eq!(files(&source.path("backups/damaged"), "").len(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_backup_of_a_replacement_is_neither_verified_nor_restored_by_default() {
+    let (mut source, target) = tokio::join!(Source::start(1, "1h"), TestCluster::start(1, ""));
+    let ((id, _), store) = (source.back_up(1, "backups").await, url(&source.path("backups")));
+    source.restart(lose).await;
+    source.back_up(1, "backups").await;
+    assert!(run_ok(&["backup", "verify", &store], &[]).await.contains(&format!("{id} is intact")));
+    fs::write(source.path(&format!("backups/backups/{id}.json")), "cut short").unwrap();
+    run_failing(&["restore", "--from", &store, "--to", &target.url(1)], &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delete_names_the_tier_of_an_abandoned_restore_of_the_same_backup() {
+    for is_elsewhere in [false, true] {
+        let mut source = Source::start(1, "1h").await;
+        let ((id, _), node) = (source.back_up(1, "backups").await, source.world.url(1));
+        let [store, tier, other] = ["backups", "tier", "other"].map(|name| url(&source.path(name)));
+        let (restore, used) =
+            (["restore", "--from", &store, "--backup", &id, "--to", &node], if is_elsewhere { &other } else { &tier });
+        source.world.cluster.node(1).kill().unwrap();
+        fs::remove_dir_all(source.path("tier")).unwrap();
+        source.restart(|data, settings| lose(data, settings).replace(&tier, used).replace("\"1d\"", "\"1s\"")).await;
+        run_ok(&restore, &[]).await;
+        source.wait_until_attachable("80 records").await;
+        let report: serde_json::Value =
+            serde_json::from_slice(&source.world.get(1, "/api/v1/shards/0/tier").await.body).unwrap();
+        if is_elsewhere {
+            source.back_up(1, "backups").await;
+        }
+        source.restart(|data, settings| lose(data, settings).replace(used, &tier)).await;
+        run_ok(&restore, &[]).await;
+        let status = source.world.run(&["delete", "status", &source.delete_marked().await, "--node", &node]).await;
+        assert!(status.contains(&format!("{used}/{}", report["cluster"].as_str().unwrap())), "{status}");
+    }
+}

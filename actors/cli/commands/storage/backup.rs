@@ -104,7 +104,7 @@ enum Command {
         /// Path or URL of the backup store
         #[arg(value_name = "URL", value_parser = store_argument)]
         url: BackupStoreUrl,
-        /// Backup to verify; defaults to the newest
+        /// Backup to verify; defaults to the newest, or if that is empty, to the one that a restore would choose
         #[arg(long, value_name = "ID")]
         backup: Option<String>,
         #[command(flatten)]
@@ -354,7 +354,12 @@ pub(super) async fn select_manifest(
 }
 
 async fn verify(store: &BackupStore, url: &BackupStoreUrl, backup: Option<String>) -> Result<ExitCode> {
-    let manifest = select_manifest(store, url, backup).await?;
+    let is_named = backup.is_some();
+    let mut manifest = select_manifest(store, url, backup).await?;
+    // The schedule of a new cluster makes an empty backup before the restore.
+    if !is_named && manifest.records() == 0 {
+        manifest = super::restore::unambiguous(store, manifest, None).await?;
+    }
     saved_deletes(store, manifest.cluster()).await?;
     let progress = ProgressReporter::new(&format!("verify {}", manifest.id));
     let mut job = VerifyJob { store, progress, all: manifest.bytes(), bytes: 0, records: 0, wrong: 0 };

@@ -92,7 +92,9 @@ async fn inherit(
     let (catalogue, history) = (cluster.catalogue(), origin.history.clone().unwrap_or_default());
     // An older backup does not name its tier, which is likely this cluster's.
     let guess = context.tier.url().map(|url| directory_url(&url, ClusterId(origin.cluster)));
-    let tiers: BTreeSet<String> = history.tiers.into_iter().chain(guess).collect();
+    let mut tiers: BTreeSet<String> =
+        history.tiers.into_iter().chain(origin.later_tiers.clone()).chain(guess).collect();
+    tiers.retain(|url| Some(url) != context.tier.directory_url().as_ref());
     let mut commands: Vec<_> = tiers.into_iter().filter_map(|url| FormerTier::at(url).record(catalogue)).collect();
     let stores = history.backup_stores.into_iter().chain(origin.later_stores.clone()).chain([origin.store.clone()]);
     for store in stores.collect::<BTreeSet<_>>() {

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use millpond_core::backup::ancestors;
 use millpond_core::cluster::{Catalogue, Recovery, UndecodableObject, Versioned};
 use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
@@ -18,9 +19,9 @@ use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::metadata::catalogue::change_catalogue;
-use crate::stores::ownership::{Ownership, TierUse};
+use crate::stores::ownership::{Ownership, TierUse, marked_tiers};
 use crate::tier::descriptions::described;
-use crate::tier::{FormerTier, copies_dir};
+use crate::tier::{FormerTier, copies_dir, directory_url};
 
 impl StorageHandle {
     /// Returns a former tier's directory if it lies beside the cluster's own. The old URL of a moved tier may be an alias of the new one.
@@ -43,12 +44,29 @@ impl StorageHandle {
         Ok(recoveries.iter().map(Recovery::tier_directory).collect())
     }
 
-    /// Returns the URLs of the former tiers and of the copies that recoveries have made, except those that are known to be empty.
+    /// Returns the URLs of the directories in the tier whose clusters have records of the same origin, such as an abandoned restore.
+    async fn related_directories(&self, mut family: BTreeSet<ClusterId>) -> Option<Vec<String>> {
+        let (store, url) = (self.context.tier.store().await.ok()?, self.context.tier.url()?);
+        family.extend(self.context.state.cluster().current().id());
+        let mut related = Vec::new();
+        for directory in marked_tiers(&*store).await.ok()? {
+            let found = described::<ClusterDescription>(&*store, directory, ShardId::METADATA).await;
+            if found.ok().flatten().is_some_and(|other| !other.ancestors.is_disjoint(&family)) {
+                related.push(directory_url(&url, directory));
+            }
+        }
+        Some(related)
+    }
+
+    /// Returns the URLs of the former tiers, of the copies that recoveries have made and of related directories, except those that are
+    /// known to be empty.
     pub async fn former_tiers(&self, catalogue: &Catalogue) -> Result<BTreeSet<String>, UndecodableObject> {
         let (mut urls, tier) = (BTreeSet::new(), &self.context.tier);
         let (own, mut copied) = (tier.directory().map(|own| own.id), self.predecessor_directories()?);
         copied.extend(own);
         let mut candidates = FormerTier::urls(catalogue)?;
+        let related = timeout(limits::STORAGE_REPORT_DEADLINE, self.related_directories(ancestors(catalogue)?));
+        candidates.extend(related.await.into_iter().flatten().flatten());
         for directory in copied {
             let list = async { tier.store().await.ok()?.list(copies_dir(directory)).await.ok().zip(tier.url()) };
             if let Ok(Some((names, url))) = timeout(limits::STORAGE_REPORT_DEADLINE, list).await {

@@ -12,10 +12,10 @@ use crate::output::escape::escaped;
 
 /// Returns the newest backup of the only cluster that can be meant, or `newest` if there is none. The target's own backups do not count,
 /// nor do empty ones and those of a cluster that has made none since its recovered successor replaced it.
-pub(super) async fn unambiguous(
+pub(crate) async fn unambiguous(
     store: &BackupStore,
     newest: BackupManifest,
-    target: ClusterId,
+    target: Option<ClusterId>,
 ) -> Result<BackupManifest> {
     let (mut candidates, mut unreadable) = (BTreeMap::<_, BackupManifest>::new(), None);
     for id in store.backups().await? {
@@ -37,16 +37,16 @@ pub(super) async fn unambiguous(
         candidates.contains_key(&succession.successor) && !candidates.values().any(|it| succession.supersedes(it))
     });
     let is_replaced = |cluster: &ClusterId| successions.iter().any(|succession| succession.predecessor == *cluster);
-    candidates.retain(|cluster, manifest| *cluster != target && manifest.records() > 0 && !is_replaced(cluster));
+    candidates.retain(|cluster, manifest| Some(*cluster) != target && manifest.records() > 0 && !is_replaced(cluster));
     ensure!(
-        !candidates.is_empty() || newest.cluster() != target,
+        !candidates.is_empty() || Some(newest.cluster()) != target,
         "no other cluster has a backup with records in this store; check --from, its mount and --to, or name a backup with --backup"
     );
     if candidates.len() <= 1 {
         let chosen = candidates.into_values().next().unwrap_or(newest);
-        if let Some(id) = unreadable.filter(|id| *id > chosen.id) {
+        if let Some(id) = unreadable.filter(|id| *id > chosen.id || chosen.records() == 0) {
             bail!(
-                "backup {id} cannot be read, and may be the latest; to restore the one before, pass --backup {}",
+                "backup {id} cannot be read, and may be the latest with records; to use another, pass --backup {}",
                 chosen.id
             );
         }

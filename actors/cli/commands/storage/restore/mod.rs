@@ -29,6 +29,7 @@ use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::ClusterId;
 use serde::de::DeserializeOwned;
 
+pub(crate) use self::choice::unambiguous;
 pub(crate) use self::deletes::LaterDeletes;
 use self::deletes::Requests;
 pub(super) use self::retention::check_same_retention;
@@ -128,8 +129,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let report: BackupReport = fetch_json(&nodes, "/api/v1/backup").await?;
     let cluster = report.cluster.context("the cluster has not formed yet")?;
     let cluster = ClusterId(u128::from_str_radix(&cluster, 16).context("unexpected response")?);
-    let manifest =
-        if args.backup.is_some() { manifest } else { choice::unambiguous(&store, manifest, cluster).await? };
+    let manifest = if args.backup.is_some() { manifest } else { unambiguous(&store, manifest, Some(cluster)).await? };
     let saved = store.access(&manifest.id).await?;
     if !args.other_retention {
         retention::await_same(&nodes, &manifest).await?;

@@ -71,6 +71,7 @@ impl RestoreTarget {
     ) -> Result<RestoreProgress> {
         let shards = self.client.json::<Vec<IgnoredAny>>(&Request::get("/api/v1/shards")).await?.len();
         let histories = newest_histories(store, ClusterId(origin.cluster)).await?;
+        origin.later_tiers = histories.iter().flat_map(|history| history.tiers.clone()).collect();
         origin.later_stores = histories.into_iter().flat_map(|history| history.backup_stores).collect();
         let origin = self.history().await?.map(|_| origin);
         let keeps_partitions = origin.as_ref().is_some_and(|origin| origin.ends.len() == shards);
