@@ -626,3 +626,30 @@ async fn no_record_is_given_up_until_every_backup_store_was_searched() {
     assert!(run_ok(&repair, &[]).await.contains("rebuilt 1 object"));
     assert_eq!(records_of(&source.world, "api").await, original);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bundle_that_is_given_up_keeps_what_an_older_backup_has_unless_records_were_erased_since() {
+    for erases in [false, true] {
+        let mut source = Source::start(1, "0s").await;
+        source.back_up(1, "backups").await;
+        source.store(0).await;
+        source.wait_for_local_segments(|names| names.iter().any(|name| name.contains("0119."))).await;
+        if erases {
+            source.delete_marked().await;
+            source.wait_for_request("the request is done", is_done).await;
+        }
+        let first = files(&source.path("tier"), "");
+        source.restart(|_, settings| settings.replace("after = \"1d\"", "after = \"1s\"")).await;
+        source.wait_for_local_segments(<[String]>::is_empty).await;
+        let mut later = bundles(&source.path("tier")).into_keys().filter(|path| !first.contains(path));
+        fs::remove_dir_all(later.next().unwrap().parent().unwrap()).unwrap();
+        let ([tier, backups], node) = (["tier", "backups"].map(|name| url(&source.path(name))), source.world.url(1));
+        let repair = ["tier", "repair", &tier, "--node", &node, "--from", &backups, "--accept-data-loss"];
+        let (refusal, records) =
+            if erases { ("from before the last erasure", EACH) } else { ("offsets 80 to 119", 4 * EACH) };
+        let refused = run_failing(&repair[..7], &[]).await;
+        assert!(refused.contains(refusal), "{refused}");
+        run_ok(&repair, &[]).await;
+        assert_eq!(records_of(&source.world, "api").await.len(), records);
+    }
+}

@@ -14,6 +14,7 @@ use millpond_core::storage::segment::Segment;
 use millpond_core::storage::tier::{TailLengths, TieredBundle, shard_prefix};
 use millpond_store::{Store, StoreErrorKind};
 
+use super::gaps::Gaps;
 use super::index::{self, IndexBuilder};
 
 pub(super) struct Stores {
@@ -23,6 +24,10 @@ pub(super) struct Stores {
     pub(super) tier: Store,
     pub(super) backups: Vec<BackupStore>,
     pub(super) is_dry_run: bool,
+    /// Whether the cluster will replace a bundle that cannot be repaired.
+    pub(super) is_giving_up: bool,
+    /// Backups from before this time may have records that were erased.
+    pub(super) last_erasure: Option<i64>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -31,6 +36,8 @@ pub(super) struct Findings {
     pub(super) rebuilt: Vec<Arc<str>>,
     /// The records that stay unreadable, with the reason.
     pub(super) lost: Vec<(SegmentMeta, &'static str)>,
+    /// Whether the bundle must be replaced. That may lose no record.
+    pub(super) is_beyond_repair: bool,
 }
 
 /// A segment with the hash that its bundle lists.
@@ -122,8 +129,10 @@ impl Stores {
             None => match self.rebuild_index(bundle).await? {
                 Some((segments, index)) => (segments, Some(index)),
                 None => {
-                    let why = "their index is lost, and neither the tier nor a backup has all of its segments; a restore may still have some";
-                    return Ok(Findings { lost: vec![(bundle.meta().span, why)], ..findings });
+                    findings.lost.push((bundle.meta().span, "their index is lost, and their segments too"));
+                    return self
+                        .salvage(bundle, findings, self.surviving(bundle).await?.into_values().collect(), 1)
+                        .await;
                 }
             },
         };
@@ -135,6 +144,9 @@ impl Stores {
                 None => findings.lost.push((meta, "no backup has this version of their segment")),
             }
         }
+        if !findings.lost.is_empty() {
+            return self.salvage(bundle, findings, Vec::new(), bundle.meta().segments as usize).await;
+        }
         let Some(index) = index else { return Ok(findings) };
         for ((object, range), stored) in bundle.index_parts().zip(parts) {
             let part = index.slice(range.start as usize..range.end as usize);
@@ -143,6 +155,52 @@ impl Stores {
             }
         }
         Ok(findings)
+    }
+
+    /// Reduces the loss by the `surviving` segments, and by those that a backup has although they are not the bundle's: it may be older
+    /// than the bundle or than a compaction. No hash vouches for those, so they must be from after the last erasure. The bundle has
+    /// `pieces` segments and gaps so far.
+    async fn salvage(
+        &self,
+        bundle: &TieredBundle,
+        mut findings: Findings,
+        surviving: Vec<SegmentMeta>,
+        pieces: usize,
+    ) -> Result<Findings> {
+        let mut gaps = Gaps::new(std::mem::take(&mut findings.lost), pieces);
+        surviving.iter().for_each(|meta| gaps.fill(meta));
+        for backups in &self.backups {
+            for id in backups.backups().await?.into_iter().rev() {
+                let Some(manifest) = self.own_manifest(backups, &id).await?.filter(|_| !gaps.is_empty()) else {
+                    continue;
+                };
+                let is_current = Some(manifest.began) > self.last_erasure;
+                for meta in segments_in_backup(backups, manifest, bundle).await?.into_values() {
+                    if gaps.fits(&meta) && !is_current {
+                        gaps.explain(&meta, "a backup from before the last erasure has some; restore it into another cluster to read them");
+                    } else if gaps.fits(&meta)
+                        && let Some(verified) = self.load(bundle, &meta).await?
+                    {
+                        gaps.fill(&meta);
+                        // Otherwise it would stand in the way of a later repair.
+                        if let Some(object) = verified.replacement.filter(|_| self.is_giving_up) {
+                            self.put(bundle.segment_object(&meta), object, &mut findings).await?;
+                        }
+                    }
+                }
+            }
+        }
+        Ok(Findings { lost: gaps.into_vec(), is_beyond_repair: true, ..findings })
+    }
+
+    /// Returns the intact segments in a bundle's directory, by their first offset.
+    async fn surviving(&self, bundle: &TieredBundle) -> Result<BTreeMap<Offset, SegmentMeta>> {
+        let ((dir, names), mut surviving) = (self.list(bundle).await?, BTreeMap::new());
+        for (name, offsets) in names.iter().filter_map(|name| Some((name, segment_offsets(name)?))) {
+            let object = self.get(&format!("{dir}/{name}")).await?.unwrap_or_default();
+            surviving.extend(describe_tier_object(bundle.shard, offsets, &object).map(|meta| (meta.from, meta)));
+        }
+        Ok(surviving)
     }
 
     /// Reads a segment from the tier, or else from a backup store. Returns `None` if none has its exact file.
@@ -192,17 +250,14 @@ impl Stores {
         if let Some(segments) = index::segments_of(bundle, &inherited) {
             return Ok(Some((segments, inherited.concat().into())));
         }
-        let ((dir, names), mut surviving) = (self.list(bundle).await?, BTreeMap::new());
-        for (name, offsets) in names.iter().filter_map(|name| Some((name, segment_offsets(name)?))) {
-            let object = self.get(&format!("{dir}/{name}")).await?.unwrap_or_default();
-            surviving.extend(describe_tier_object(bundle.shard, offsets, &object).map(|meta| (meta.from, meta)));
-        }
+        let surviving = self.surviving(bundle).await?;
         if let Some(rebuilt) = self.try_segments(bundle, &surviving).await? {
             return Ok(Some(rebuilt));
         }
         for backups in &self.backups {
             for id in backups.backups().await?.into_iter().rev() {
-                let mut candidates = self.segments_in_backup(backups, &id, bundle).await?;
+                let Some(manifest) = self.own_manifest(backups, &id).await? else { continue };
+                let mut candidates = segments_in_backup(backups, manifest, bundle).await?;
                 candidates.extend(&surviving);
                 if let Some(rebuilt) = self.try_segments(bundle, &candidates).await? {
                     return Ok(Some(rebuilt));
@@ -210,27 +265,6 @@ impl Stores {
             }
         }
         Ok(None)
-    }
-
-    /// Returns a backup's segments within a bundle's offsets, by their first offset. They may have been local at the time.
-    async fn segments_in_backup(
-        &self,
-        backups: &BackupStore,
-        id: &str,
-        bundle: &TieredBundle,
-    ) -> Result<BTreeMap<Offset, SegmentMeta>> {
-        let manifest = self.own_manifest(backups, id).await?;
-        let shard =
-            manifest.and_then(|manifest| manifest.shards.into_iter().find(|shard| shard.shard == bundle.shard.0));
-        let (Some(shard), span) = (shard, bundle.meta().span) else { return Ok(BTreeMap::new()) };
-        let mut entries = Vec::new();
-        for page in shard.pages() {
-            let segments = unless_damaged(backups.page(page).await)?.into_iter().flatten();
-            entries.extend(segments.filter(|entry| span.from.0 <= entry.from && entry.to <= span.to.0));
-        }
-        // The bundle's own entries come last, so that they replace those of a neighbour that overlaps it.
-        entries.sort_by_key(|entry| entry.bundle == span.hash);
-        Ok(entries.iter().map(|entry| (Offset(entry.from), entry.meta())).collect())
     }
 
     /// Builds the index of the candidates that cover the bundle, and returns it if it has the hash that the cluster lists.
@@ -256,6 +290,24 @@ impl Stores {
         }
         Ok(builder.finish(bundle.meta())?.map(|index| (segments, index)))
     }
+}
+
+/// Returns a backup's segments within a bundle's offsets, by their first offset. They may have been local at the time.
+async fn segments_in_backup(
+    backups: &BackupStore,
+    manifest: BackupManifest,
+    bundle: &TieredBundle,
+) -> Result<BTreeMap<Offset, SegmentMeta>> {
+    let shard = manifest.shards.into_iter().find(|shard| shard.shard == bundle.shard.0);
+    let (Some(shard), span) = (shard, bundle.meta().span) else { return Ok(BTreeMap::new()) };
+    let mut entries = Vec::new();
+    for page in shard.pages() {
+        let segments = unless_damaged(backups.page(page).await)?.into_iter().flatten();
+        entries.extend(segments.filter(|entry| span.from.0 <= entry.from && entry.to <= span.to.0));
+    }
+    // The bundle's own entries come last, so that they replace those of a neighbour that overlaps it.
+    entries.sort_by_key(|entry| entry.bundle == span.hash);
+    Ok(entries.iter().map(|entry| (Offset(entry.from), entry.meta())).collect())
 }
 
 fn unless_damaged<T>(read: Result<T, BackupStoreError>) -> Result<Option<T>> {

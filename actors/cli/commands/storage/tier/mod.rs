@@ -1,9 +1,10 @@
 //! `millpond tier repair`: rebuilds the objects that the tier has lost.
 //!
-//! Only the cluster knows which bundles the tier must have: one that is missing may have expired or been rewritten to erase records. Every
-//! rebuilt file must have the hash that the cluster lists, so a backup from before an erasure cannot bring records back.
+//! Only the cluster knows which bundles the tier must have: one that is missing may have expired or been rewritten to erase records. A
+//! rebuilt file must have the hash that the cluster lists, or come from a backup made after the last erasure, so none brings records back.
 
 mod bundle;
+mod gaps;
 mod index;
 
 use std::path::PathBuf;
@@ -91,12 +92,12 @@ pub(crate) async fn run(Args { command: Command::Repair(args) }: Args) -> Result
     let (rebuilt, lost) = outcome?;
     let (checked, objects) = (pluralize(bundles.len() as u64, "bundles"), pluralize(rebuilt, "objects"));
     match (rebuilt, lost) {
-        (0, 0) if args.missing_only => say!("checked {checked}: no object is missing")?,
-        (0, 0) => say!("checked {checked}: the tier is intact")?,
+        (0, None) if args.missing_only => say!("checked {checked}: no object is missing")?,
+        (0, None) => say!("checked {checked}: the tier is intact")?,
         _ if args.dry_run => say!("checked {checked}: {objects} can be rebuilt; nothing was written")?,
         _ => say!("checked {checked}: rebuilt {objects}")?,
     }
-    if lost > 0 {
+    if let Some(lost) = lost {
         let records = pluralize(lost, "records");
         ensure!(
             args.accept_data_loss,
@@ -197,7 +198,16 @@ async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
     }
     let backups =
         args.from.iter().map(|url| BackupStore::open(url, args.key_file.clone())).collect::<Result<_, _>>()?;
-    let stores = Stores { cluster, predecessors: report.predecessors.clone(), tier, backups, is_dry_run: args.dry_run };
+    let is_searched = |known: &String| args.from.iter().any(|url| url.is(known));
+    let stores = Stores {
+        cluster,
+        predecessors: report.predecessors.clone(),
+        tier,
+        backups,
+        is_dry_run: args.dry_run,
+        is_giving_up: args.accept_data_loss && report.backup_stores.iter().all(is_searched),
+        last_erasure: report.last_erasure,
+    };
     for (url, backups) in args.from.iter().zip(&stores.backups) {
         if stores.has_backups(backups, report.backup_stores.iter().any(|known| url.is(known))).await? {
             continue;
@@ -212,15 +222,15 @@ async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
     Ok(stores)
 }
 
-/// Returns the numbers of rebuilt objects and of unrecoverable records.
+/// Returns the number of rebuilt objects, and that of unrecoverable records if a bundle is beyond repair.
 async fn repair_all(
     args: &RepairArgs,
     stores: &Stores,
     bundles: &[TieredBundle],
     progress: &mut ProgressReporter,
-) -> Result<(u64, u64)> {
+) -> Result<(u64, Option<u64>)> {
     let all = bundles.iter().map(|bundle| bundle.meta().span.bytes).sum();
-    let (mut bytes, mut rebuilt, mut lost) = (0, 0, 0);
+    let (mut bytes, mut rebuilt, mut lost) = (0, 0, None);
     for bundle in bundles {
         progress.show(bytes, all, &bundle.shard.to_string());
         bytes += bundle.meta().span.bytes;
@@ -248,10 +258,16 @@ async fn repair_all(
             progress.println(&format!(
                 "cannot recover shard {shard}, offsets {from} to {to}, {earliest} to {latest}: {why}"
             ));
-            lost += span.summary().rows;
         }
-        if args.accept_data_loss && !findings.lost.is_empty() {
+        if !findings.is_beyond_repair {
+            continue;
+        }
+        *lost.get_or_insert(0) += findings.lost.iter().map(|(span, _)| span.summary().rows).sum::<u64>();
+        if args.accept_data_loss {
             give_up(args, bundle).await?;
+        } else {
+            let (shard, dir) = (bundle.shard, bundle.entry.dir());
+            progress.println(&format!("{shard}: --accept-data-loss replaces {dir} with the records that were found"));
         }
     }
     Ok((rebuilt, lost))
