@@ -68,7 +68,7 @@ async fn reloaded_limits_apply_at_once_and_a_shorter_retention_only_hides_until_
     wait_until("the limit is recorded as pending", WAIT_TIMEOUT, async || {
         let is_pending = metric(&world, 1, "millpond_retention_pending").await == 1;
         let (_, printed) = reload(&world).await;
-        if is_pending && printed.contains("removes 1 of the 1 sealed records") { Ok(()) } else { Err(printed) }
+        if is_pending && printed.contains("removes up to 1 of the 1 sealed records") { Ok(()) } else { Err(printed) }
     })
     .await;
     assert_eq!(world.query(1, OLD).await, Vec::<String>::new());

@@ -653,3 +653,19 @@ async fn a_bundle_that_is_given_up_keeps_what_an_older_backup_has_unless_records
         assert_eq!(records_of(&source.world, "api").await.len(), records);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stricter_age_warns_of_the_old_records_behind_recent_ones() {
+    let mut source = Source {
+        world: TestCluster::prepare_shards(1, 1, "[limits]\nhead_age_max = '1s'\n", ""),
+        dir: tempfile::tempdir().unwrap(),
+    };
+    source.world.start_all().await;
+    for (segments, days_ago) in [(1, 0), (2, 20)] {
+        source.store(days_ago).await;
+        source.wait_for_local_segments(|names| names.len() == segments).await;
+    }
+    source.world.cluster.set_cluster_settings("retention = { age = '5d' }\n").unwrap();
+    let reloaded = source.world.command(&["config", "reload", "--node", &source.world.url(1)]).await;
+    assert!(format!("{reloaded:?}").contains("removes up to 40 of the 80"), "{reloaded:?}");
+}

@@ -196,21 +196,25 @@ impl NodeContext {
         let (settings, accepted) = (self.config().cluster.retention.clone(), self.state.time().accepted_retention()?);
         let wanted = Some(settings.limits()).filter(|wanted| accepted.in_force.loosest(*wanted) != *wanted)?;
         let (policy, now) = (wanted.policy(self.state.shards().count()), self.now());
+        let since = accepted.pending_since(wanted).unwrap_or(now);
+        // Expired records are also erased behind a segment that stays.
+        let oldest = policy.oldest(since.saturating_add(nanos(self.own_delay())).max(now));
         let (mut expired, mut all) = (0, 0);
         for segments in self.sealed_segments().await {
             let first = policy.first_to_keep(segments.iter(), u64::try_from(now / 1_000_000).unwrap_or(0));
             all += records(segments.iter());
-            expired += records(segments.iter().filter(|meta| Some(meta.to) < first));
+            expired +=
+                records(segments.iter().filter(|meta| Some(meta.to) < first || Some(meta.min_timestamp) < oldest));
         }
         let (when, action) = match self.nodes_with_other_retention() {
             Some(nodes) => (format!("after a wait that begins once {nodes} and this node agree"), "reload every node"),
             None => {
-                let at = self.end_of_wait(accepted.pending_since(wanted).unwrap_or(now));
+                let at = self.end_of_wait(since);
                 (format!("at {at}, or sooner if full disks stop writes"), "run `millpond store expire`")
             }
         };
         let problem = format!(
-            "the stricter retention removes {expired} of the {all} sealed records in this node's shards {when}"
+            "the stricter retention removes up to {expired} of the {all} sealed records in this node's shards {when}"
         );
         let action =
             format!("To keep them, raise the limit or undo the change before then. To remove them sooner, {action}.");
