@@ -107,4 +107,7 @@ async fn a_store_whose_listings_are_slow_can_be_written_and_listed() {
     let store = open(&bucket.url(), &bucket.variables(), None);
     store.put(NAME, data()).await.unwrap();
     assert_eq!(store.list("shard").await.unwrap().len(), 1);
+    let before = store.requests();
+    store.put(NAME, data()).await.unwrap();
+    assert_eq!(store.requests() - before, 1, "the key ring was listed again");
 }

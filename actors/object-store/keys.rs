@@ -25,7 +25,7 @@ pub(crate) struct Keys {
 #[derive(Debug, Default)]
 struct KnownKeys {
     unwrapped: BTreeMap<KeyId, SecretKey>,
-    /// When the ring was last found usable, and its current data key if it had one.
+    /// Until when the last listing of the ring is relied on, and its current data key if it had one.
     checked: Option<(Instant, Option<SecretKey>)>,
     /// The number of loads that found the store unavailable, and the last such error.
     outages: (u64, Option<StoreError>),
@@ -33,7 +33,7 @@ struct KnownKeys {
 
 impl KnownKeys {
     fn recent(&self) -> Option<Option<SecretKey>> {
-        self.checked.clone().filter(|(at, _)| at.elapsed() < limits::KEY_RING_MAX_AGE).map(|(_, key)| key)
+        self.checked.clone().filter(|(until, _)| Instant::now() < *until).map(|(_, key)| key)
     }
 }
 
@@ -156,8 +156,9 @@ impl Keys {
                 None => Ok(None),
             }
         });
-        let key = key.await?;
-        self.known().checked = Some((Instant::now(), key.clone()));
+        let (began, key) = (Instant::now(), key.await?);
+        let age = limits::KEY_RING_MAX_AGE.max(began.elapsed() * limits::KEY_RING_AGE_PER_LISTING);
+        self.known().checked = Some((Instant::now() + age, key.clone()));
         Ok(key)
     }
 

@@ -45,6 +45,8 @@ pub(crate) const CONSISTENT_READ_ATTEMPTS: usize = 3;
 /// How long writes rely on a listing of the key ring. A burst of writes shares one listing, and a rotation or a newly encrypted store is
 /// noticed within this time.
 pub(crate) const KEY_RING_MAX_AGE: Duration = Duration::from_secs(1);
+/// A slow listing is relied on for this many times as long as it took, so that not every request waits for another.
+pub(crate) const KEY_RING_AGE_PER_LISTING: u32 = 4;
 /// The maximum number of data keys in a store: a weekly rotation for 19 years.
 pub(crate) const DATA_KEYS_MAX: usize = 1_000;
 /// The maximum number of objects in a key ring. A data key has several only during a rotation.

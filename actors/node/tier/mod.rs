@@ -166,9 +166,15 @@ impl Tier {
             let (store, name) = self.locate(name).await?;
             send(&*store, name).await
         };
+        let outcome = self.in_time(sent).await;
+        self.0.metrics.requested(kind, outcome.is_ok());
+        outcome
+    }
+
+    /// Puts the deadline on one request to the store, and notes its failure.
+    pub async fn in_time<T>(&self, sent: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
         let outcome = timeout(limits::TIER_REQUEST_DEADLINE, sent).await;
         let outcome = outcome.unwrap_or_else(|_| Err(self.no_response(limits::TIER_REQUEST_DEADLINE)));
-        self.0.metrics.requested(kind, outcome.is_ok());
         outcome.inspect_err(|error| self.note_failure(error))
     }
 

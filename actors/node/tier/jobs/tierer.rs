@@ -169,6 +169,10 @@ impl Tierer {
             }
             (led.upload_error, has_tiered) = (JobError::failure_of(&outcome), outcome.unwrap_or(false));
         }
+        if has_tiered {
+            // The store works again, and no node keeps these records any longer.
+            self.descriptions = Backoff::default();
+        }
         let not_owned = self.ownership.as_ref().and_then(|(_, error)| error.as_ref());
         let error =
             not_owned.or(led.upload_error.as_ref()).or(led.description_error.as_ref()).or(led.sweep_error.as_ref());
