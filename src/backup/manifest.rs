@@ -126,6 +126,9 @@ pub struct BackupHistory {
     pub inherited_deletes: Vec<String>,
     /// What the cluster adds to a record's offset for Kafka's clients.
     pub offset_base: u64,
+    /// The retention in the cluster file, if a limit of it was not in force yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting_retention: Option<BackupRetention>,
 }
 
 /// A cluster's retention settings, in the syntax of the cluster file. The default keeps records forever.

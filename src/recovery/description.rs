@@ -37,6 +37,9 @@ pub struct ClusterDescription {
     pub retention: BackupRetention,
     /// The limits of `retention`, as numbers.
     pub retention_limits: RetentionLimits,
+    /// The retention in the cluster file, if a limit of it is not in force yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting_retention: Option<BackupRetention>,
     pub tenants: BTreeMap<String, TenantLimits>,
     /// All requests in the catalogue. The finished ones tell a rolled-back cluster what it has missed.
     pub deletes: Vec<SavedDelete>,

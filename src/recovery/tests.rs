@@ -158,6 +158,7 @@ fn a_description_keeps_the_query_of_a_purging_request_until_the_shards_are_swept
             shards,
             retention,
             retention_limits,
+            waiting_retention: None,
             tenants,
             deletes,
             recoveries,

@@ -91,3 +91,47 @@ async fn a_renamed_copy_from_before_the_first_upload_does_not_take_the_tier_over
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
+async fn the_stores_of_a_release_get_no_new_key_ring_and_name_the_retention_that_waits_after_the_upgrade() {
+    let dir = tempfile::tempdir().unwrap();
+    let [key, tier, backups] = ["key", "tier", "backups"].map(|name| dir.path().join(name).display().to_string());
+    let settings = format!("[encryption]\nkey_file = {key:?}\n[limits]\nhead_age_max = '1s'\n");
+    let tables = format!("[tier]\nurl = 'file://{tier}'\nafter = '1s'\n[retention]\nage = '30d'\n");
+    let mut world = TestCluster::prepare_shards(1, 1, &settings, &tables);
+    world.run(&["key", "generate", &key]).await;
+    world.cluster.node(1).executable = Release::by_commit("9c04e4d").binary();
+    world.start_all().await;
+    world.store(1, STREAM, &["old".to_owned()]).await;
+    let (store, node) = (format!("file://{backups}"), world.url(1));
+    let back_up = ["backup", "run", &store, "--node", &node];
+    wait_until("the segment is tiered", WAIT_TIMEOUT, async || {
+        let is_tiered = !files(tier.as_ref(), ".blocks").is_empty() && files(world.dir.path(), ".blocks").is_empty();
+        is_tiered.then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    world.run(&back_up).await;
+    world.cluster.node(1).kill().unwrap();
+    let rings = [&tier, &backups].map(|store| (format!("{store}/keyring"), format!("{store}-keyring")));
+    rings.iter().for_each(|(ring, away)| std::fs::rename(ring, away).unwrap());
+    this_build().clone_into(&mut world.cluster.node(1).executable);
+    world.start_all().await;
+    world.run(&["upgrade", "finish", "--node", &node]).await;
+    world.store(1, STREAM, &["new".to_owned()]).await;
+    assert!(world.run_failing(&back_up).await.contains("keyring/"));
+    wait_until("the tier is refused", WAIT_TIMEOUT, async || {
+        let status = world.run(&["status", "--node", &node]).await;
+        if status.contains("keyring/") { Ok(()) } else { Err(status) }
+    })
+    .await;
+    // This fails if there is a new ring.
+    rings.iter().for_each(|(ring, away)| std::fs::rename(away, ring).unwrap());
+    assert_eq!(world.sorted_lines(STREAM).await, ["new", "old"]);
+
+    world.run(&back_up).await;
+    let mut target = TestCluster::prepare_shards(1, 1, "", "[retention]\nage = '30d'\n");
+    target.start_all().await;
+    let refusal = target.run_failing(&["restore", "--from", &store, "--key-file", &key, "--to", &target.url(1)]).await;
+    assert!(refusal.contains("the old cluster's file said \"kept for 30d\""), "{refusal}");
+}

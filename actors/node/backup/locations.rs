@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::store::{BackupStore, BackupStoreError};
+use super::store::{BACKUPS, BackupStore, BackupStoreError};
 use crate::context::NodeContext;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
 use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError};
@@ -108,6 +108,7 @@ impl BackupLocation {
         if (ownership.is_unclaimed() && is_used || is_marked_by_other) && store.is_unused().await? {
             return Err(ownership.refusal(NotOwned::Unmarked));
         }
+        ownership.check_key_ring(store.markers(), BACKUPS.to_owned()).await?;
         ownership.check_all_claims(store.markers()).await
     }
 }

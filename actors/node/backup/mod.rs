@@ -339,6 +339,12 @@ pub fn retention_entry(settings: &RetentionSettings) -> BackupRetention {
     }
 }
 
+/// Returns the node's retention settings if they have a limit that is not in force yet.
+pub(crate) fn waiting_retention(context: &NodeContext) -> Option<BackupRetention> {
+    let settings = &context.config().cluster.retention;
+    (settings.limits() != context.settled_retention().limits()).then(|| retention_entry(settings))
+}
+
 fn retention_report(BackupRetention { age, bytes, rules }: BackupRetention) -> RetentionReport {
     let rule = |BackupRetentionRule { selector, age, tenant }| RetentionRuleReport { selector, age, tenant };
     RetentionReport { age, bytes, rules: rules.into_iter().map(rule).collect() }

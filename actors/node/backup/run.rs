@@ -239,6 +239,7 @@ fn history(
         ancestors: ancestors(catalogue)?.iter().map(ToString::to_string).collect(),
         inherited_deletes: inherited.into_iter().collect(),
         offset_base: OffsetBase::of(catalogue)?.0,
+        waiting_retention: super::waiting_retention(context),
     })
 }
 

@@ -10,9 +10,9 @@ use millpond_core::id::{ClusterId, ClusterVersion, RaftIndex, ShardId};
 use millpond_core::kafka::offset_base::OffsetBase;
 use millpond_core::limits;
 use millpond_core::recovery::description::{ClusterDescription, Description, current_name, epoch_prefix};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use crate::backup::{locations, retention_entry};
+use crate::backup::{locations, retention_entry, waiting_retention};
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{Backoff, Job, JobError, Worker};
 use crate::stores::ownership::{Ownership, TierUse};
@@ -99,6 +99,7 @@ impl StorageHandle {
             shards: cluster.total_shards(),
             retention: retention_entry(&retention),
             retention_limits: retention.limits(),
+            waiting_retention: waiting_retention(&self.context),
             tenants: cluster.access().tenants().clone(),
             deletes: catalogue.all()?.into_iter().map(|request| SavedDelete::new(id, request)).collect(),
             recoveries: catalogue.recoveries()?,
@@ -119,40 +120,32 @@ impl StorageHandle {
         build: impl FnOnce(Option<&T>) -> T,
     ) -> Result<(), JobError> {
         let (tier, epoch) = (&self.context.tier, Ownership::of_tier(&self.context).epoch());
-        let attempt = async {
-            let (store, directory) = (tier.store().await?, self.writable_directory()?);
-            let descriptions = Descriptions { store: &*store, directory, group };
-            let mut names = descriptions.names().await?;
-            let stored = unless_damaged(descriptions.read_among::<T>(&names).await)?;
-            let wanted = build(stored.as_ref());
-            let intact = current_name(&names).filter(|name| name.starts_with(&epoch_prefix(epoch)));
-            let intact = intact.filter(|_| stored.as_ref() == Some(&wanted)).cloned();
-            if intact.is_some() && names.len() == 1 {
-                return Ok(());
-            }
-            self.own_tier(TierUse::Change).await?;
-            let (name, bytes) = wanted.encode(epoch, index);
-            if intact.is_none() {
-                store.put(descriptions.object(&name), bytes).await?;
-                // If the share was unmounted meanwhile, the description is only in its mount point.
-                self.own_tier(TierUse::Check).await?;
-                names = descriptions.names().await?;
-            }
-            let current = current_name(&names);
-            for old in names.iter().filter(|old| Some(*old) != current) {
-                match store.delete(descriptions.object(old)).await {
-                    Err(_) if !is_purging => break,
-                    removed => removed?,
-                }
-            }
-            let is_own = current == Some(&intact.unwrap_or(name));
-            if is_own { Ok(()) } else { Err(JobError::failed("a later leader has described the tier")) }
-        };
-        let deadline = limits::TIER_REQUEST_DEADLINE;
-        let outcome = timeout(deadline, attempt).await.map_err(|_| tier.no_response(deadline))?;
-        if let Err(JobError::Store(error)) = &outcome {
-            tier.note_failure(error);
+        let (store, directory) = (tier.in_time(tier.store()).await?, self.writable_directory()?);
+        let descriptions = Descriptions { store: &*store, directory, group };
+        let mut names = tier.in_time(descriptions.names()).await?;
+        let stored = unless_damaged(tier.in_time(descriptions.read_among::<T>(&names)).await)?;
+        let wanted = build(stored.as_ref());
+        let intact = current_name(&names).filter(|name| name.starts_with(&epoch_prefix(epoch)));
+        let intact = intact.filter(|_| stored.as_ref() == Some(&wanted)).cloned();
+        if intact.is_some() && names.len() == 1 {
+            return Ok(());
         }
-        outcome
+        self.own_tier(TierUse::Change).await?;
+        let (name, bytes) = wanted.encode(epoch, index);
+        if intact.is_none() {
+            tier.in_time(store.put(descriptions.object(&name), bytes)).await?;
+            // If the share was unmounted meanwhile, the description is only in its mount point.
+            self.own_tier(TierUse::Check).await?;
+            names = tier.in_time(descriptions.names()).await?;
+        }
+        let current = current_name(&names);
+        for old in names.iter().filter(|old| Some(*old) != current) {
+            match tier.in_time(store.delete(descriptions.object(old))).await {
+                Err(_) if !is_purging => break,
+                removed => removed?,
+            }
+        }
+        let is_own = current == Some(&intact.unwrap_or(name));
+        if is_own { Ok(()) } else { Err(JobError::failed("a later leader has described the tier")) }
     }
 }

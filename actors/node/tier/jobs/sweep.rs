@@ -44,7 +44,7 @@ impl StorageHandle {
     /// Fails unless this cluster owns the tier. It is claimed only once its URL is recorded, so that a wrong one can be corrected until then.
     pub(crate) async fn own_tier(&self, usage: TierUse) -> Result<(), JobError> {
         let (context, tier) = (&self.context, &self.context.tier);
-        self.writable_directory()?;
+        let directory = self.writable_directory()?;
         let ownership = Ownership::of_tier(context);
         let attempt = async {
             if ownership.is_unclaimed() && self.has_lost_every_object().await? {
@@ -53,6 +53,9 @@ impl StorageHandle {
             let claims = tier.recorded_url().is_some() && (usage == TierUse::Change || ownership.lacks_marker());
             let store = tier.store().await?;
             ownership.check_encryption(&*store).await?;
+            if let Some(status) = context.state.shards().statuses().into_iter().find(|it| it.tiered_segments > 0) {
+                ownership.check_key_ring(&*store, format!("{directory}/{}", tier::shard_prefix(status.shard))).await?;
+            }
             if claims { ownership.claim(&*store).await } else { ownership.check(&*store).await }
         };
         let deadline = limits::TIER_REQUEST_DEADLINE;

@@ -5,6 +5,7 @@ use clap::Args as ClapArgs;
 use millpond_actors::backup::retention_entry;
 use millpond_actors::recovery::{self, AttachPlan, Attachment};
 use millpond_core::entry::SegmentMeta;
+use millpond_core::recovery::description::ClusterDescription;
 use millpond_core::time::to_rfc3339;
 
 use super::StoppedNodeArgs;
@@ -53,7 +54,8 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
             show(&plan)?;
             if !args.other_retention {
                 let configured = retention_entry(&plan.config.cluster.retention);
-                check_same_retention("tier", Some(&plan.cluster.retention), Some(&configured))?;
+                let ClusterDescription { retention, waiting_retention, .. } = &plan.cluster;
+                check_same_retention("tier", Some(retention), waiting_retention.as_ref(), Some(&configured))?;
             }
             if args.dry_run {
                 return Ok(say!("\ndry run: nothing was attached")?);

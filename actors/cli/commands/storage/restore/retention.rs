@@ -21,6 +21,7 @@ pub(super) async fn await_same(nodes: &NodesArgs, manifest: &BackupManifest) -> 
         match check_same_retention(
             "backup",
             manifest.retention.as_ref(),
+            manifest.history.as_ref().and_then(|history| history.waiting_retention.as_ref()),
             report.retention.map(retention_entry).as_ref(),
         ) {
             Err(_) if Instant::now() < deadline => sleep(RETENTION_SETTLES_WITHIN / 10).await,
@@ -34,19 +35,30 @@ fn retention_entry(RetentionReport { age, bytes, rules }: RetentionReport) -> Ba
     BackupRetention { age, bytes, rules: rules.into_iter().map(rule).collect() }
 }
 
-/// Fails if both clusters report their retention settings and they differ. `source` says where the first were saved.
+/// Fails if both clusters report their retention settings and they differ. `source` says where the first were saved, and
+/// `waiting` has those that were not in force yet.
 pub(crate) fn check_same_retention(
     source: &str,
     in_backup: Option<&BackupRetention>,
+    waiting: Option<&BackupRetention>,
     in_cluster: Option<&BackupRetention>,
 ) -> Result<()> {
     let (Some(in_backup), Some(in_cluster)) = (in_backup, in_cluster) else { return Ok(()) };
+    let note = waiting.map(|waiting| {
+        format!(
+            "the old cluster's file said \"{}\", which it was still waiting to put in force, as in the day after a change or an upgrade. \
+             Unless that was a mistake, set it here and pass --other-retention, or expired records are shown",
+            describe_retention(waiting)
+        )
+    });
     if in_backup == in_cluster {
+        note.iter().for_each(|note| eprintln!("warning: {note}"));
         return Ok(());
     }
+    let advice = note.map_or_else(|| "Set".to_owned(), |note| format!("But {note}. Otherwise set"));
     bail!(
         "the retention settings of this cluster differ from those in the {source}, which could expose hidden records, or hide \
-         or delete visible ones:\n  {:<8} {}\n  cluster: {}\nSet the following in the cluster file of every node and run \
+         or delete visible ones:\n  {:<8} {}\n  cluster: {}\n{advice} the following in the cluster file of every node and run \
          `millpond config reload --all`, or continue with --other-retention:\n\n{}",
         format!("{source}:"),
         describe_retention(in_backup),
@@ -89,12 +101,12 @@ mod tests {
             bytes: Some("500 GiB".to_owned()),
             rules: vec![rule(None), rule(Some("acme"))],
         };
-        assert!(check_same_retention("backup", Some(&in_backup), Some(&in_backup.clone())).is_ok());
+        assert!(check_same_retention("backup", Some(&in_backup), None, Some(&in_backup.clone())).is_ok());
         assert!(
-            check_same_retention("backup", Some(&in_backup), None).is_ok()
-                && check_same_retention("backup", None, Some(&in_backup)).is_ok()
+            check_same_retention("backup", Some(&in_backup), None, None).is_ok()
+                && check_same_retention("backup", None, None, Some(&in_backup)).is_ok()
         );
-        let message = check_same_retention("backup", Some(&in_backup), Some(&BackupRetention::default()))
+        let message = check_same_retention("backup", Some(&in_backup), None, Some(&BackupRetention::default()))
             .unwrap_err()
             .to_string();
         assert!(message.contains("  cluster: kept forever\n"), "{message}");
@@ -103,7 +115,7 @@ mod tests {
         let (_, table) = message.split_once("\n\n").unwrap();
         let read: toml::Table = table.parse().unwrap();
         assert_eq!(read["retention"]["rules"].as_array().unwrap().len(), 2, "{table}");
-        let message = check_same_retention("backup", Some(&BackupRetention::default()), Some(&in_backup))
+        let message = check_same_retention("backup", Some(&BackupRetention::default()), None, Some(&in_backup))
             .unwrap_err()
             .to_string();
         assert!(message.ends_with("# without [retention]"), "{message}");
