@@ -99,7 +99,7 @@ async fn the_stores_of_a_release_get_no_new_key_ring_and_name_the_retention_that
     let [key, tier, backups] = ["key", "tier", "backups"].map(|name| dir.path().join(name).display().to_string());
     let settings = format!("[encryption]\nkey_file = {key:?}\n[limits]\nhead_age_max = '1s'\n");
     let tables = format!("[tier]\nurl = 'file://{tier}'\nafter = '1s'\n[retention]\nage = '30d'\n");
-    let mut world = TestCluster::prepare_shards(1, 1, &settings, &tables);
+    let mut world = TestCluster::prepare_shards(1, 4, &settings, &tables);
     world.run(&["key", "generate", &key]).await;
     world.cluster.node(1).executable = Release::by_commit("9c04e4d").binary();
     world.start_all().await;
@@ -125,6 +125,9 @@ async fn the_stores_of_a_release_get_no_new_key_ring_and_name_the_retention_that
         if status.contains("keyring/") { Ok(()) } else { Err(status) }
     })
     .await;
+    for store in [&tier, &backups] {
+        assert!(world.run_failing(&["store", "adopt", store, "-y", "--node", &node]).await.contains("keyring/"));
+    }
     // This fails if there is a new ring.
     rings.iter().for_each(|(ring, away)| std::fs::rename(away, ring).unwrap());
     assert_eq!(world.sorted_lines(STREAM).await, ["new", "old"]);

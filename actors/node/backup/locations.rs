@@ -108,7 +108,7 @@ impl BackupLocation {
         if (ownership.is_unclaimed() && is_used || is_marked_by_other) && store.is_unused().await? {
             return Err(ownership.refusal(NotOwned::Unmarked));
         }
-        ownership.check_key_ring(store.markers(), BACKUPS.to_owned()).await?;
+        ownership.check_key_ring(store.markers(), vec![BACKUPS.to_owned()]).await?;
         ownership.check_all_claims(store.markers()).await
     }
 }

@@ -126,7 +126,9 @@ impl StorageHandle {
             !store.has_any(directory.id.to_string()).await? && !store.has_any(MARKERS_DIR.to_owned()).await?;
         let is_used = self.context.tier.recorded_url().is_some();
         check_mounted(is_used && (is_empty || self.has_lost_every_object().await?), request)?;
-        let checked = Ownership::of_tier(&self.context).check(&*store).await;
+        let ownership = Ownership::of_tier(&self.context);
+        ownership.check_key_ring(&*store, self.shard_dirs(directory.id)).await?;
+        let checked = ownership.check(&*store).await;
         let other = Descriptions { store: &*store, directory: directory.id, group: ShardId::METADATA }.read().await;
         if !request.accept_data_loss && other.as_ref().is_err_and(|error| error.kind() == StoreErrorKind::Corrupt) {
             return Err(Refused(format!(
@@ -173,7 +175,6 @@ impl StorageHandle {
             }
         }
         // A URL that is not recorded yet may still be corrected.
-        let ownership = Ownership::of_tier(&self.context);
         if is_used {
             ownership.adopt_and_mark(&*store).await?
         } else {

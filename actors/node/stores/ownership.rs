@@ -172,9 +172,9 @@ impl<'a> Ownership<'a> {
         if is_shared { Err(OwnershipError::Plaintext { url: self.url.clone() }) } else { Ok(()) }
     }
 
-    /// Fails if a store without a marker has lost its key ring, by reading the last object in `dir`. A write would begin a new ring, and
+    /// Fails if a store without a marker has lost its key ring, by reading the last object in each of `dirs`. A write would begin a new ring, and
     /// its data would be lost when the old one is put back.
-    pub async fn check_key_ring(&self, store: &dyn ObjectStore, dir: String) -> Result<(), OwnershipError> {
+    pub async fn check_key_ring(&self, store: &dyn ObjectStore, dirs: Vec<String>) -> Result<(), OwnershipError> {
         let is_marked = self.is_supported() && !self.lacks_marker();
         if is_marked
             || self.context.config().node.encryption.key_file.is_none()
@@ -184,13 +184,15 @@ impl<'a> Ownership<'a> {
         }
         // Manifests and bundles are numbered. The other objects are unfinished, or a notice in plaintext.
         let is_data = |name: &String| name.starts_with(|first: char| first.is_ascii_digit()) && !name.contains('#');
-        let Some(last) = store.list(dir.clone()).await?.into_iter().filter(is_data).max() else { return Ok(()) };
-        match store.get_range(format!("{dir}/{last}"), 0..1).await {
-            Err(error) if !matches!(error.kind(), StoreErrorKind::Missing | StoreErrorKind::Corrupt) => {
-                Err(error.into())
+        for dir in dirs {
+            if let Some(last) = store.list(dir.clone()).await?.into_iter().filter(is_data).max()
+                && let Err(error) = store.get_range(format!("{dir}/{last}"), 0..1).await
+                && !matches!(error.kind(), StoreErrorKind::Missing | StoreErrorKind::Corrupt)
+            {
+                return Err(error.into());
             }
-            Ok(_) | Err(_) => Ok(()),
         }
+        Ok(())
     }
 
     /// Like [`Self::check`], and also for the claims that other nodes have made on this backup store, or made under another URL.

@@ -53,9 +53,7 @@ impl StorageHandle {
             let claims = tier.recorded_url().is_some() && (usage == TierUse::Change || ownership.lacks_marker());
             let store = tier.store().await?;
             ownership.check_encryption(&*store).await?;
-            if let Some(status) = context.state.shards().statuses().into_iter().find(|it| it.tiered_segments > 0) {
-                ownership.check_key_ring(&*store, format!("{directory}/{}", tier::shard_prefix(status.shard))).await?;
-            }
+            ownership.check_key_ring(&*store, self.shard_dirs(directory)).await?;
             if claims { ownership.claim(&*store).await } else { ownership.check(&*store).await }
         };
         let deadline = limits::TIER_REQUEST_DEADLINE;
@@ -69,6 +67,11 @@ impl StorageHandle {
                 JobError::failed(error)
             }
         })
+    }
+
+    pub(crate) fn shard_dirs(&self, directory: ClusterId) -> Vec<String> {
+        let shards = (0..self.context.state.shards().count()).map(ShardId);
+        shards.map(|shard| format!("{directory}/{}", tier::shard_prefix(shard))).collect()
     }
 
     /// Recognizes an empty mount point in place of a tier from before cluster version 11, which has no marker. A recovered
