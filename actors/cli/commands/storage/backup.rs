@@ -21,6 +21,7 @@ use millpond_core::backup::{BackupManifest, BackupSegmentEntry, DownloadedSegmen
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ClusterId, ShardId};
 
+use super::restore::{Ambiguous, unambiguous};
 use crate::cluster::admin::confirm;
 use crate::cluster::{Policy, Request};
 use crate::commands::{NodesArgs, human_bytes, pluralize};
@@ -358,7 +359,10 @@ async fn verify(store: &BackupStore, url: &BackupStoreUrl, backup: Option<String
     let mut manifest = select_manifest(store, url, backup).await?;
     // The schedule of a new cluster makes an empty backup before the restore.
     if !is_named && manifest.records() == 0 {
-        manifest = super::restore::unambiguous(store, manifest, None).await?;
+        match unambiguous(store, manifest.clone(), None).await {
+            Err(error) if error.is::<Ambiguous>() => eprintln!("warning: {error}"),
+            chosen => manifest = chosen?,
+        }
     }
     saved_deletes(store, manifest.cluster()).await?;
     let progress = ProgressReporter::new(&format!("verify {}", manifest.id));

@@ -10,19 +10,29 @@ use millpond_core::id::ClusterId;
 use crate::commands::{now, pluralize};
 use crate::output::escape::escaped;
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the store has backups of several clusters, or a cluster's newest is empty; choose one. The newest of each with records:\n{0}"
+)]
+pub(crate) struct Ambiguous(String);
+
 /// Returns the newest backup of the only cluster that can be meant, or `newest` if there is none. The target's own backups do not count,
-/// nor do empty ones and those of a cluster that has made none since its recovered successor replaced it.
+/// nor do those of a cluster that has only empty ones, or has made none since its recovered successor replaced it.
 pub(crate) async fn unambiguous(
     store: &BackupStore,
     newest: BackupManifest,
     target: Option<ClusterId>,
 ) -> Result<BackupManifest> {
     let (mut candidates, mut unreadable) = (BTreeMap::<_, BackupManifest>::new(), None);
+    let mut with_records = BTreeMap::new();
     for id in store.backups().await? {
         match store.manifest(&id).await {
             // Ids order backups only to the second.
             Ok(manifest) if candidates.get(&manifest.cluster()).is_some_and(|known| known.began > manifest.began) => {}
-            Ok(manifest) => drop(candidates.insert(manifest.cluster(), manifest)),
+            Ok(manifest) => {
+                let earlier = candidates.insert(manifest.cluster(), manifest).filter(|it| it.records() > 0);
+                with_records.extend(earlier.map(|earlier| (earlier.cluster(), earlier)));
+            }
             Err(BackupStoreError::Missing { .. }) => {}
             Err(error @ BackupStoreError::Content { .. }) => {
                 eprintln!("warning: {error}");
@@ -37,12 +47,16 @@ pub(crate) async fn unambiguous(
         candidates.contains_key(&succession.successor) && !candidates.values().any(|it| succession.supersedes(it))
     });
     let is_replaced = |cluster: &ClusterId| successions.iter().any(|succession| succession.predecessor == *cluster);
+    // A cluster that has lost its records, as by a wrong retention, is the one most likely to be restored.
+    with_records.retain(|cluster, _| candidates.get(cluster).is_some_and(|newest| newest.records() == 0));
+    let emptied: Vec<_> = with_records.keys().copied().collect();
+    candidates.append(&mut with_records);
     candidates.retain(|cluster, manifest| Some(*cluster) != target && manifest.records() > 0 && !is_replaced(cluster));
     ensure!(
         !candidates.is_empty() || Some(newest.cluster()) != target,
         "no other cluster has a backup with records in this store; check --from, its mount and --to, or name a backup with --backup"
     );
-    if candidates.len() <= 1 {
+    if candidates.len() <= 1 && !emptied.iter().any(|cluster| candidates.contains_key(cluster)) {
         let chosen = candidates.into_values().next().unwrap_or(newest);
         if let Some(id) = unreadable.filter(|id| *id > chosen.id || chosen.records() == 0) {
             bail!(
@@ -63,7 +77,7 @@ pub(crate) async fn unambiguous(
     };
     let mut lines: Vec<String> = candidates.values().map(describe).collect();
     lines.sort_unstable();
-    bail!("the store has backups of several clusters; choose one. The newest of each:\n{}", lines.join("\n"))
+    Err(Ambiguous(lines.join("\n")).into())
 }
 
 /// Returns what the newest backups of a cluster and of its relatives say of their past.

@@ -29,7 +29,7 @@ use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::ClusterId;
 use serde::de::DeserializeOwned;
 
-pub(crate) use self::choice::unambiguous;
+pub(crate) use self::choice::{Ambiguous, unambiguous};
 pub(crate) use self::deletes::LaterDeletes;
 use self::deletes::Requests;
 pub(super) use self::retention::check_same_retention;
