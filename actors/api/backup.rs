@@ -167,9 +167,9 @@ pub struct ShardTierReport {
     /// The URLs of the backup stores that the cluster knows.
     #[serde(default)]
     pub backup_stores: Vec<String>,
-    /// When records were last erased, in nanoseconds since the Unix epoch. It is in the future during an erasure.
+    /// The ids of the delete requests whose records are erased.
     #[serde(default)]
-    pub last_erasure: Option<i64>,
+    pub erased: Vec<String>,
     /// The reason why the tier must not be changed. It is checked only with `?repair`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,

@@ -646,11 +646,16 @@ async fn a_bundle_that_is_given_up_keeps_what_an_older_backup_has_unless_records
         let ([tier, backups], node) = (["tier", "backups"].map(|name| url(&source.path(name))), source.world.url(1));
         let repair = ["tier", "repair", &tier, "--node", &node, "--from", &backups, "--accept-data-loss"];
         let (refusal, records) =
-            if erases { ("from before the last erasure", EACH) } else { ("offsets 80 to 119", 4 * EACH) };
+            if erases { ("from before the last erasure", EACH) } else { ("offsets 80 to 119", 2 * EACH) };
         let refused = run_failing(&repair[..7], &[]).await;
         assert!(refused.contains(refusal), "{refused}");
+        // This request cannot finish before the repair, and then also erases what that has put back.
+        let request = source.delete_marked().await;
+        source.wait_for_request("it is erasing", |it| it.id == request && it.stage != DeleteStageReport::Hidden).await;
         run_ok(&repair, &[]).await;
-        assert_eq!(records_of(&source.world, "api").await.len(), records);
+        source.wait_for_request("it is done", |it| it.id == request && is_done(it)).await;
+        let kept = records_of(&source.world, "api").await;
+        assert!(kept.len() == records && kept == unmarked(&kept), "{kept:?}");
     }
 }
 

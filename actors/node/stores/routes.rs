@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use millpond_api::backup::{AcceptLossRequest, AdoptRequest, DetachRequest, MoveStoreRequest, ShardTierReport};
 use millpond_core::config::BackupStoreUrl;
-use millpond_core::deletion::{DeleteRequest, DeleteStage};
+use millpond_core::deletion::DeleteRequest;
 use millpond_core::id::{ClusterVersion, ShardId};
 use millpond_core::limits;
 use millpond_core::storage::tier::TieredBundle;
@@ -122,13 +122,8 @@ async fn tier(storage: StorageHandle, request: Request) -> Result<Response, Requ
         Some(_) => return Err(RequestError::bad_request("`repair` must be `check` or `change`")),
     };
     let requests = state.catalogue().all::<DeleteRequest>().map_err(unavailable)?;
-    let erasures = requests.iter().filter_map(|request| match request.value.stage {
-        DeleteStage::Hidden(_) => None,
-        DeleteStage::Erasing { .. } | DeleteStage::Purging { .. } => Some(i64::MAX),
-        DeleteStage::Done { at } => Some(at),
-    });
     let report = ShardTierReport {
-        last_erasure: erasures.max(),
+        erased: requests.into_iter().filter(|it| it.value.selection().is_none()).map(|it| it.name).collect(),
         cluster: directory.to_string(),
         predecessors: others.iter().map(ToString::to_string).collect(),
         url: context.tier.url(),

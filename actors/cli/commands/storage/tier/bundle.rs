@@ -26,8 +26,6 @@ pub(super) struct Stores {
     pub(super) is_dry_run: bool,
     /// Whether the cluster will replace a bundle that cannot be repaired.
     pub(super) is_giving_up: bool,
-    /// Backups from before this time may have records that were erased.
-    pub(super) last_erasure: Option<i64>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -119,7 +117,8 @@ impl Stores {
         Ok(has_index && segments == bundle.meta().segments as usize)
     }
 
-    pub(super) async fn repair(&self, bundle: &TieredBundle) -> Result<Findings> {
+    /// `erased` are the ids of the delete requests that no longer hide their records.
+    pub(super) async fn repair(&self, bundle: &TieredBundle, erased: &[String]) -> Result<Findings> {
         let (mut findings, mut parts) = (Findings::default(), Vec::new());
         for (object, _) in bundle.index_parts() {
             parts.push(self.get(&object).await?.unwrap_or_default());
@@ -131,7 +130,7 @@ impl Stores {
                 None => {
                     findings.lost.push((bundle.meta().span, "their index is lost, and their segments too"));
                     return self
-                        .salvage(bundle, findings, self.surviving(bundle).await?.into_values().collect(), 1)
+                        .salvage(bundle, erased, findings, self.surviving(bundle).await?.into_values().collect(), 1)
                         .await;
                 }
             },
@@ -145,7 +144,7 @@ impl Stores {
             }
         }
         if !findings.lost.is_empty() {
-            return self.salvage(bundle, findings, Vec::new(), bundle.meta().segments as usize).await;
+            return self.salvage(bundle, erased, findings, Vec::new(), bundle.meta().segments as usize).await;
         }
         let Some(index) = index else { return Ok(findings) };
         for ((object, range), stored) in bundle.index_parts().zip(parts) {
@@ -163,6 +162,7 @@ impl Stores {
     async fn salvage(
         &self,
         bundle: &TieredBundle,
+        erased: &[String],
         mut findings: Findings,
         surviving: Vec<SegmentMeta>,
         pieces: usize,
@@ -174,9 +174,9 @@ impl Stores {
                 let Some(manifest) = self.own_manifest(backups, &id).await?.filter(|_| !gaps.is_empty()) else {
                     continue;
                 };
-                let is_current = Some(manifest.began) > self.last_erasure;
+                let is_current = erased.iter().all(|request| is_after_erasure(&manifest, request));
                 for meta in segments_in_backup(backups, manifest, bundle).await?.into_values() {
-                    if gaps.fits(&meta) && !is_current {
+                    if !is_current {
                         gaps.explain(&meta, "a backup from before the last erasure has some; restore it into another cluster to read them");
                     } else if gaps.fits(&meta)
                         && let Some(verified) = self.load(bundle, &meta).await?
@@ -308,6 +308,11 @@ async fn segments_in_backup(
     // The bundle's own entries come last, so that they replace those of a neighbour that overlaps it.
     entries.sort_by_key(|entry| entry.bundle == span.hash);
     Ok(entries.iter().map(|entry| (Offset(entry.from), entry.meta())).collect())
+}
+
+fn is_after_erasure(manifest: &BackupManifest, request: &String) -> bool {
+    manifest.history.as_ref().is_some_and(|history| history.inherited_deletes.contains(request))
+        && manifest.deletes.as_ref().is_some_and(|deletes| !deletes.pending.contains(request))
 }
 
 fn unless_damaged<T>(read: Result<T, BackupStoreError>) -> Result<Option<T>> {

@@ -57,11 +57,10 @@ impl Gaps {
         }
     }
 
-    /// Replaces the reason of the gap that contains a segment.
+    /// Replaces the reason of the gaps that a segment overlaps.
     pub(super) fn explain(&mut self, meta: &SegmentMeta, why: &'static str) {
-        if let Some((at, _)) = self.around(meta) {
-            self.gaps[at].1 = why;
-        }
+        let overlapping = self.gaps.iter_mut().filter(|(gap, _)| gap.from <= meta.to && meta.from <= gap.to);
+        overlapping.for_each(|(_, reason)| *reason = why);
     }
 
     pub(super) fn into_vec(self) -> Vec<(SegmentMeta, &'static str)> {

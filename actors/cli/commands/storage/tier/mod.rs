@@ -206,7 +206,6 @@ async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
         backups,
         is_dry_run: args.dry_run,
         is_giving_up: args.accept_data_loss && report.backup_stores.iter().all(is_searched),
-        last_erasure: report.last_erasure,
     };
     for (url, backups) in args.from.iter().zip(&stores.backups) {
         if stores.has_backups(backups, report.backup_stores.iter().any(|known| url.is(known))).await? {
@@ -237,15 +236,20 @@ async fn repair_all(
         if args.missing_only && stores.has_all_objects(bundle).await? {
             continue;
         }
-        let is_listed =
-            async || Ok::<_, anyhow::Error>(listing(&args.nodes, bundle.shard).await?.bundles.contains(&bundle.entry));
-        if !is_listed().await? {
+        let before = listing(&args.nodes, bundle.shard).await?;
+        if !before.bundles.contains(&bundle.entry) {
             continue;
         }
-        let findings = stores.repair(bundle).await?;
-        if findings != Findings::default() && !is_listed().await? {
-            // The cluster has removed the bundle meanwhile, perhaps to erase records.
+        let findings = stores.repair(bundle, &before.erased).await?;
+        if findings == Findings::default() {
+            continue;
+        }
+        let after = listing(&args.nodes, bundle.shard).await?;
+        // The cluster may have removed the bundle meanwhile, or erased records that were just put back.
+        let is_listed = after.bundles.contains(&bundle.entry);
+        if !is_listed || findings.is_beyond_repair && after.erased != before.erased {
             stores.remove(&findings.rebuilt).await?;
+            ensure!(!is_listed, "a delete request has finished during the repair; run it again");
             continue;
         }
         for object in &findings.rebuilt {
