@@ -221,6 +221,11 @@ impl ClusterHealth {
         !voters.iter().any(|node| self.is_full(*node)) || self.has_majority(voters, |health| !health.is_full)
     }
 
+    /// Returns true if full disks would keep a group from storing records even once its absent voters have returned.
+    pub fn is_blocked_by_full_disks(&self, voters: &[NodeId]) -> bool {
+        !voters.is_empty() && 2 * voters.iter().filter(|node| self.is_full(**node)).count() >= voters.len()
+    }
+
     /// Returns which records this node takes as a follower. `is_short_of_memory` says that its unsealed records exceed their limit.
     pub fn intake(&self, voters: &[NodeId], is_short_of_memory: bool) -> RecordIntake {
         let works = |node: &NodeId| self.of(*node).is_some() && !self.is_stalled(*node);

@@ -103,6 +103,17 @@ fn a_full_follower_takes_only_the_records_that_its_group_needs_it_for() {
 }
 
 #[test]
+fn an_absent_voter_does_not_count_as_a_full_one() {
+    for (is_full, cut, is_blocked) in
+        [([false, false, true], vec![(2, 1), (2, 3)], false), ([false, true, true], vec![], true)]
+    {
+        let mut nodes = Nodes { is_full, cut, ..Nodes::new([1; 3]) };
+        nodes.run(1);
+        assert_eq!(nodes.health[0].is_blocked_by_full_disks(&VOTERS), is_blocked);
+    }
+}
+
+#[test]
 fn latency_includes_a_running_sync_and_forgets_an_old_one() {
     let at = Duration::from_secs;
     let mut latency = DiskLatency::default();

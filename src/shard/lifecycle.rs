@@ -63,8 +63,8 @@ pub trait SegmentLifecycleContext {
     fn segments(&self) -> Vec<SegmentStatus>;
     /// Returns true if every node with a replica of the shard has disk space.
     fn has_disk_space(&self) -> bool;
-    /// Returns false if full disks keep the shard from storing records on a majority.
-    fn accepts_records(&self) -> bool;
+    /// Returns true if full disks alone keep the shard from storing records on a majority.
+    fn is_blocked_by_full_disks(&self) -> bool;
     /// Returns true if any node with a replica of the shard is short of memory for unsealed records.
     fn has_memory_pressure(&self) -> bool;
     /// Returns true if the replica is fetching a snapshot or waiting to fetch one.
@@ -357,7 +357,7 @@ impl SegmentLifecycle {
             return out.push(Effect::ProposeDrop { below });
         }
         // One segment at a time, so that no more is lost than the disk needs.
-        if !context.accepts_records()
+        if context.is_blocked_by_full_disks()
             && progress.expired_below(&self.options.wanted_retention, &segments, context.wall_clock()).is_some()
             && let Some(oldest) = segments.iter().find(|segment| segment.meta.to >= progress.first_offset)
             && !oldest.is_tiered

@@ -195,7 +195,7 @@ impl NodeContext {
     async fn stricter_limits_warning(&self) -> Option<ConfigProblem> {
         let (settings, accepted) = (self.config().cluster.retention.clone(), self.state.time().accepted_retention()?);
         let wanted = Some(settings.limits()).filter(|wanted| accepted.in_force.loosest(*wanted) != *wanted)?;
-        let (policy, now) = (wanted.policy(self.state.shards().count()), self.now());
+        let (policy, now) = (wanted.policy(self.state.shards().initial_count()), self.now());
         let since = accepted.pending_since(wanted).unwrap_or(now);
         // Expired records are also erased behind a segment that stays.
         let oldest = policy.oldest(since.saturating_add(nanos(self.own_delay())).max(now));

@@ -231,8 +231,13 @@ impl StorageHandle {
             if let Some(other) = other.filter(|_| is_read_only) {
                 let (spans, millis) =
                     (bundles.iter().map(|entry| &entry.bundle.span), self.now().unsigned_abs() / 1_000_000);
-                first =
-                    first.min(other.retention_limits.policy(shards).first_to_keep(spans, millis).unwrap_or_default());
+                first = first.min(
+                    other
+                        .retention_limits
+                        .policy(other.initial_shards)
+                        .first_to_keep(spans, millis)
+                        .unwrap_or_default(),
+                );
             }
             let unlisted =
                 bundles.iter().filter(|entry| entry.bundle.span.to >= first && !listed.contains(&entry.dir()));

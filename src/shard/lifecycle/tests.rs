@@ -20,7 +20,7 @@ struct FakeContext {
     slowest_follower: Option<RaftIndex>,
     segments: Vec<SegmentStatus>,
     disk_space: bool,
-    accepts_records: bool,
+    is_blocked_by_full_disks: bool,
     memory_pressure: bool,
     transfer: bool,
     keys_to_keep: Option<u64>,
@@ -47,8 +47,8 @@ impl SegmentLifecycleContext for FakeContext {
     fn segments(&self) -> Vec<SegmentStatus> {
         self.segments.clone()
     }
-    fn accepts_records(&self) -> bool {
-        self.accepts_records
+    fn is_blocked_by_full_disks(&self) -> bool {
+        self.is_blocked_by_full_disks
     }
     fn has_disk_space(&self) -> bool {
         self.disk_space
@@ -106,7 +106,7 @@ impl Fixture {
             slowest_follower: Some(RaftIndex(3)),
             segments: Vec::new(),
             disk_space: true,
-            accepts_records: true,
+            is_blocked_by_full_disks: false,
             memory_pressure: false,
             transfer: false,
             keys_to_keep: None,
@@ -493,7 +493,7 @@ fn a_pending_retention_drops_one_local_segment_at_a_time_and_only_if_full_disks_
     fixture.context.seconds = 1_001;
     fixture.context.disk_space = false;
     assert_eq!(fixture.step(RETENTION_CHECK), []);
-    fixture.context.accepts_records = false;
+    fixture.context.is_blocked_by_full_disks = true;
     assert_eq!(fixture.step(RETENTION_CHECK), [Effect::ProposeDrop { below: Offset(10) }]);
     fixture.context.segments[0].is_tiered = true;
     assert_eq!(fixture.step(RETENTION_CHECK), []);

@@ -87,8 +87,10 @@ impl SegmentLifecycleContext for LifecycleReplicaContext<'_> {
             && node_state.health().with(|health| !self.locations.values().any(|node| health.is_full(*node)))
     }
 
-    fn accepts_records(&self) -> bool {
-        self.arguments.node_state.has_room(self.arguments.group.shard)
+    fn is_blocked_by_full_disks(&self) -> bool {
+        let node_state = &self.arguments.node_state;
+        let voters = node_state.voters(self.arguments.group.shard);
+        node_state.health().with(|health| health.is_blocked_by_full_disks(&voters))
     }
 
     fn has_memory_pressure(&self) -> bool {
