@@ -116,7 +116,9 @@ async fn choose(store: &Store, wanted: &str) -> Result<(ClusterId, ClusterDescri
         return found.pop().ok_or_else(|| AttachError::Undescribed(store.url().to_owned()));
     }
     let describe = |(directory, ClusterDescription { name, .. }): &(ClusterId, ClusterDescription)| {
-        let mut former = found.iter().flat_map(|(_, other)| &other.former_tiers);
+        // A cluster that has moved its tier names its own directory too.
+        let mut former =
+            found.iter().filter(|(other, _)| other != directory).flat_map(|(_, other)| &other.former_tiers);
         let has_successor = former.any(|url| url.ends_with(&directory.to_string()));
         let note = if has_successor { ", from which another was restored or recovered" } else { "" };
         format!("  --cluster {directory}   {}{note}", name.escape_debug())

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use futures_util::future::try_join_all;
+use millpond_core::backup::ancestors;
 use millpond_core::cluster::{ClusterState, Marker, NotOwned, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::entry::TierEntry;
@@ -242,10 +243,20 @@ impl StorageHandle {
         };
         self.check_complete(&*copy, to.as_str(), advice).await?;
         let (directory, mut is_compared) = (self.directory()?.id.to_string(), false);
+        let mut leftovers = Vec::new();
         if let Ok(original) = context.tier.store().await
             && self.check_copy(&*original, (&*copy, to), &directory).await?
         {
             is_compared = original.has_any(directory.clone()).await?;
+            // An earlier round of copying may have brought a former tier that was removed since.
+            for former in ancestors(cluster.catalogue())?.into_iter().chain(self.predecessor_directories()?) {
+                if is_compared
+                    && !original.has_any(former.to_string()).await?
+                    && copy.has_any(former.to_string()).await?
+                {
+                    leftovers.push(former);
+                }
+            }
             for shard in (0..context.state.shards().count()).map(ShardId) {
                 let listed = peer::shard_tier(context, shard).await.map_err(Unavailable)?.bundles;
                 let dirs: BTreeSet<String> = listed.iter().map(TierEntry::dir).collect();
@@ -261,16 +272,29 @@ impl StorageHandle {
             Ok(()) | Err(OwnershipError::NotOwned { .. }) => {}
             Err(error) => return Err(error.into()),
         }
-        // The former tiers beside it were copied too.
-        for former in cluster.catalogue().all::<FormerTier>()? {
-            let url = former.value.directory_in(from.as_str()).map(|directory| directory_url(to.as_str(), directory));
-            self.change(url.and_then(|url| FormerTier { url, ..former.value }.record(cluster.catalogue()))).await?;
-        }
+        self.move_former_tiers(from, to, leftovers).await?;
         let [old, new] = [from, to].map(|url| self.directory().map(|it| directory_url(url.as_str(), it.id)));
         // A tier that moves back was a former one.
         self.change(FormerTier::get(cluster.catalogue(), &new?)?.map(|former| former.remove())).await?;
         self.change(FormerTier::at(old?).record(cluster.catalogue())).await?;
         self.change(location.replace(&TierLocation { url: to.to_string() })).await.map(|()| is_compared)
+    }
+
+    /// Records the former tiers that were copied along with the tier, including the `leftovers` that only the copy still has.
+    async fn move_former_tiers(
+        &self,
+        from: &BackupStoreUrl,
+        to: &BackupStoreUrl,
+        leftovers: Vec<ClusterId>,
+    ) -> Outcome {
+        let known = self.current_cluster().await?.catalogue().all::<FormerTier>()?;
+        let copied =
+            known.into_iter().filter_map(|former| Some((former.value.directory_in(from.as_str())?, former.value)));
+        for (directory, former) in copied.chain(leftovers.into_iter().map(|it| (it, FormerTier::default()))) {
+            let former = FormerTier { url: directory_url(to.as_str(), directory), ..former };
+            self.change(former.record(self.current_cluster().await?.catalogue())).await?;
+        }
+        Ok(())
     }
 
     async fn move_backups(&self, cluster: &ClusterState, from: &BackupStoreUrl, to: &BackupStoreUrl) -> Outcome<bool> {

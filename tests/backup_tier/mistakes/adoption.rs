@@ -578,3 +578,28 @@ async fn a_standby_does_not_erase_the_records_of_a_request_that_the_old_cluster_
     source.change_store(&["adopt", &tier]).await.unwrap();
     assert_eq!(records_of(&source.world, "api").await.len(), 2 * EACH);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_former_tier_that_only_the_copy_still_has_is_named_after_a_move() {
+    let mut source = Source::start(1, "0s").await;
+    source.back_up(1, "backups").await;
+    source.restart(lose).await;
+    let (segment, node) = (files(&source.path("tier"), ".blocks").remove(0), source.world.url(1));
+    let (former, [old, new]) =
+        (url(segment.ancestors().nth(3).unwrap()), ["tier", "new-tier"].map(|name| url(&source.path(name))));
+    copy_dir(&source.path("tier"), &source.path("new-tier"));
+    run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &node], &[]).await;
+    wait_until("the restored records are tiered", WAIT_TIMEOUT, async || {
+        let listed = source.world.get(1, "/api/v1/shards/0/tier").await.text();
+        if listed.contains(r#""bundles":[]"#) { Err(listed) } else { Ok(()) }
+    })
+    .await;
+    source.change_store(&["adopt", &former]).await.unwrap();
+    source.delete_marked().await;
+    source.wait_for_request("the request is done", is_done).await;
+    source.restart(|_, settings| settings.replace(&old, &new)).await;
+    copy_dir(&source.path("tier"), &source.path("new-tier"));
+    source.change_store(&["move", &old, &new]).await.unwrap();
+    let status = source.world.run(&["delete", "status", &source.delete_marked().await, "--node", &node]).await;
+    assert!(status.contains(&former.replace(&old, &new)), "{status}");
+}

@@ -39,7 +39,7 @@ impl StorageHandle {
     }
 
     /// Returns the directories of the clusters that this one was recovered from.
-    pub(super) fn predecessor_directories(&self) -> Result<Vec<ClusterId>, UndecodableObject> {
+    pub(crate) fn predecessor_directories(&self) -> Result<Vec<ClusterId>, UndecodableObject> {
         let recoveries = self.context.state.cluster().current().catalogue().recoveries()?;
         Ok(recoveries.iter().map(Recovery::tier_directory).collect())
     }
