@@ -444,3 +444,41 @@ async fn a_restore_lists_the_last_backup_with_records_of_a_cluster_whose_newest_
     assert!(refusal.contains(&format!("--backup {id}")), "{refusal}");
     run_ok(&["backup", "verify", &store], &[]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_offset_of_the_old_cluster_stands_for_the_first_record_that_retention_has_kept() {
+    let mut source = Source { world: TestCluster::prepare_single(1), dir: tempfile::tempdir().unwrap() };
+    let mut target = TestCluster::prepare_shards(1, 1, "[limits]\nhead_age_max = '1s'\n", "");
+    let (old, new) = (source.world.add_kafka_listener(1), target.add_kafka_listener(1));
+    tokio::join!(source.world.start_all(), target.start_all());
+    source.store(3).await;
+    source.back_up(1, "backups").await;
+    let position = old.connect().await.produce("orders", 0, &batch_of(None, &["a", "b"])).await.unwrap().unwrap() + 1;
+    source.back_up(1, "backups").await;
+    run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &target.url(1)], &[]).await;
+    source.world = target;
+    source.restart(|_, settings| settings + "[retention]\nage = '2d'\nfree_after = '0s'\n").await;
+    source.wait_for_local_segments(|names| names.iter().all(|name| !name.starts_with(&"0".repeat(20)))).await;
+    let resumed = new.connect().await.fetch("orders", 0, position, Duration::ZERO).await.unwrap().unwrap().messages;
+    assert_eq!(resumed.into_iter().map(|message| message.value.unwrap()).collect::<Vec<_>>(), ["a", "b"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_record_does_not_make_a_restore_store_its_segment_before_older_ones() {
+    let (mut source, mut target) = (TestCluster::prepare_single(4), TestCluster::prepare_single(1));
+    tokio::join!(source.start_all(), target.start_all());
+    let (store, node) = (url(&source.dir.path().join("backups")), source.url(1));
+    for days_ago in [10, 5, 0] {
+        let mut streams: Vec<_> = (0..16).map(|pod| PushStreamEncoder::new(format!("{{pod=\"{pod}\"}}"))).collect();
+        streams.iter_mut().for_each(|stream| stream.push(now() - days_ago * DAY, &format!("age {days_ago}"), []));
+        streams[0].push(now() - 25 * DAY, "late", []);
+        let mut client = RetryingPushClient::new(source.client.clone(), source.running_urls(), 0, WAIT_TIMEOUT);
+        client.push(&encode(&streams)).await.unwrap();
+        source.run(&["backup", "run", &store, "--node", &node]).await;
+    }
+    run_ok(&["restore", "--from", &store, "--to", &target.url(1)], &[]).await;
+    let stored = target.get(1, "/api/v1/shards/0/records?limit=100").await.text();
+    let mut ages: Vec<_> = stored.split("\"age ").skip(1).filter_map(|rest| rest.split('"').next()).collect();
+    ages.dedup();
+    assert_eq!(ages, ["10", "5", "0"], "{stored}");
+}

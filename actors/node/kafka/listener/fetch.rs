@@ -53,6 +53,8 @@ struct Cursor {
     sent_through: u64,
     /// The next offset to read. No record between the two matches.
     next: u64,
+    /// Whether the consumer has an offset of an earlier cluster, which stands for the first retained record.
+    is_from_earlier_cluster: bool,
     /// `None` until the shard was asked.
     end: Option<u64>,
     room: usize,
@@ -168,9 +170,17 @@ impl Consumer {
 
     fn cursor(&self, name: &Arc<str>, topic: Arc<Topic>, position: &FetchPosition) -> Result<Cursor, ErrorCode> {
         let (shard, offset) = (self.shard(position.partition)?, u64::try_from(position.offset));
-        let next = self.base.of_record(offset.map_err(|_| ErrorCode::OffsetOutOfRange)?);
-        let partition = Partition { name: Arc::clone(name), topic, shard };
-        Ok(Cursor { partition, sent_through: next, next, end: None, room: position.bytes_max, batches: Vec::new() })
+        let offset = offset.map_err(|_| ErrorCode::OffsetOutOfRange)?;
+        let next = self.base.of_record(offset);
+        Ok(Cursor {
+            partition: Partition { name: Arc::clone(name), topic, shard },
+            sent_through: next,
+            next,
+            is_from_earlier_cluster: offset < self.base.0,
+            end: None,
+            room: position.bytes_max,
+            batches: Vec::new(),
+        })
     }
 
     /// Reads each partition once. Returns true if all are at their end, and none has failed.
@@ -198,7 +208,15 @@ impl Consumer {
             if Some(cursor.next) < cursor.end && !self.ahead.postpones(&cursor.partition) {
                 self.turn = index + 1;
                 let limit = PageLimit { bytes: room.min(cursor.room), is_first: response.bytes == 0 };
-                match self.read(cursor, limit).await {
+                let mut read = self.read(cursor, limit).await;
+                while let Err(QueryError::Removed { first, .. }) = read
+                    && cursor.is_from_earlier_cluster
+                    && cursor.next < first
+                {
+                    (cursor.next, cursor.end) = (first, cursor.end.max(Some(first)));
+                    read = self.read(cursor, limit).await;
+                }
+                match read {
                     Ok(bytes) => response.bytes += bytes,
                     Err(error) => response.cursors[index] = Err(self.code_of(&error)),
                 }

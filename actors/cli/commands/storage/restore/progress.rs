@@ -75,6 +75,11 @@ impl RestoreTarget {
         origin.later_stores = histories.into_iter().flat_map(|history| history.backup_stores).collect();
         let origin = self.history().await?.map(|_| origin);
         let keeps_partitions = origin.as_ref().is_some_and(|origin| origin.ends.len() == shards);
+        if let Some(ends) = origin.as_ref().map(|origin| origin.ends.len()).filter(|_| !keeps_partitions) {
+            eprintln!(
+                "warning: the backup has {ends} shards and this cluster {shards}, so Kafka's messages change their partition"
+            );
+        }
         let new =
             RestoreProgress { origin, keeps_partitions, ..RestoreProgress::new(&self.backup, self.cluster, now()) };
         self.check_alone(store, &new, merge).await?;

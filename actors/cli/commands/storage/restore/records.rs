@@ -116,24 +116,32 @@ impl<'a> ShardCursor<'a> {
 impl RestoreJob<'_> {
     async fn restore_all_shards(&self, manifest: &BackupManifest) -> Result<()> {
         let mut cursors: Vec<ShardCursor<'_>> = manifest.shards.iter().map(ShardCursor::new).collect();
-        let (mut day, mut sealed) = (i64::MIN, 0);
+        // The last day of the segments since the last seal, and the latest day on which one of them begins.
+        let (mut last_day, mut first_day, mut sealed) = (i64::MIN, i64::MIN, 0);
         loop {
             for cursor in &mut cursors {
                 self.refill(cursor).await?;
             }
             cursors.retain(|cursor| !cursor.segments.is_empty());
-            cursors.sort_by_key(|cursor| cursor.segments[0].earliest);
+            // A segment's newest record tells when it was written. Its oldest may have come late.
+            cursors.sort_by_key(|cursor| cursor.segments[0].latest);
             let Some(oldest) = cursors.first().map(|cursor| cursor.segments[0]) else { break };
             // Retention drops whole segments, so one that mixed days would take newer records along with the oldest.
             let day_of = |time: i64| time.div_euclid(nanos(limits::COMPACTION_WINDOW));
             let (sent, can_seal) = self.change(|state| (state.records, state.progress.origin.is_some()));
-            if day_of(oldest.earliest) != day && sent > sealed && can_seal {
-                self.target.step(RestoreStep::Seal).await?;
-                sealed = sent;
+            if day_of(oldest.latest) != last_day || day_of(oldest.earliest) > first_day {
+                (last_day, first_day) = (day_of(oldest.latest), day_of(oldest.earliest));
+                if sent > sealed && can_seal {
+                    self.target.step(RestoreStep::Seal).await?;
+                    sealed = sent;
+                }
             }
-            day = day_of(oldest.earliest);
-            let overlaps = |earliest| earliest <= oldest.latest.max(oldest.earliest) && day_of(earliest) == day;
-            let overlapping = cursors.iter_mut().take_while(|cursor| overlaps(cursor.segments[0].earliest));
+            let overlaps = |other: &BackupSegmentEntry| {
+                other.earliest <= oldest.latest.max(oldest.earliest)
+                    && day_of(other.latest) == last_day
+                    && day_of(other.earliest) <= first_day
+            };
+            let overlapping = cursors.iter_mut().take_while(|cursor| overlaps(&cursor.segments[0]));
             try_join_all(overlapping.take(limits::RESTORE_SHARDS_AT_ONCE).map(|cursor| self.advance(cursor))).await?;
         }
         let records =
