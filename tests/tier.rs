@@ -249,3 +249,26 @@ async fn uploads_continue_while_removals_fail_and_renewed_credentials_need_no_re
     fs::write(&file, secret).unwrap();
     assert_eq!(tiered.explain(1, OLD).await.0, OLD_RECORDS / 2);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upload_whose_object_has_left_the_store_since_it_was_read_back_is_not_committed() {
+    let mut tiered = TierWorld::start(1, String::new).await;
+    // Several listings lie between the last object and the commit.
+    tiered.bucket.set_mode(ProxyMode::SlowListings).await;
+    tiered.restart_with(&tier_settings(&tiered.bucket.url())).await;
+    let segment = wait_until("a bundle is uploaded", 3 * WAIT_TIMEOUT, async || {
+        let names: Vec<_> = tiered.bucket.list().await.into_keys().collect();
+        let dir = names.iter().find_map(|name| name.strip_suffix("index-0")).ok_or_else(String::new)?;
+        names.iter().find(|name| name.starts_with(dir) && name.ends_with(".blocks")).cloned().ok_or_else(String::new)
+    })
+    .await;
+    tiered.bucket.delete(&segment).await;
+    wait_until("the upload is refused", 3 * WAIT_TIMEOUT, async || {
+        let log = tiered.world.cluster.nodes[0].log_tail();
+        if log.contains("objects have left the tier") { Ok(()) } else { Err(log) }
+    })
+    .await;
+    tiered.bucket.set_mode(ProxyMode::Forward).await;
+    tiered.wait_until_deleted(&tiered.old_files).await;
+    assert_eq!(tiered.explain(1, OLD).await.0, OLD_RECORDS);
+}

@@ -5,8 +5,8 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, lchown};
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use bytes::Bytes;
@@ -66,6 +66,8 @@ pub(crate) struct Backend {
     location: Location,
     profile: Profile,
     requests: Arc<AtomicU64>,
+    /// The device and inode of a backup store's directory at its first use. Such a store is opened for one task.
+    root: OnceLock<(u64, u64)>,
 }
 
 impl Backend {
@@ -74,7 +76,7 @@ impl Backend {
         let location = Location::open(url, options, variables, requests.clone()).map_err(|error| {
             StoreError::new(StoreErrorKind::Unavailable, format!("cannot open {url}: {}", failure::describe(&*error)))
         })?;
-        Ok(Self { url: url.to_owned(), location, profile: options.profile, requests })
+        Ok(Self { url: url.to_owned(), location, profile: options.profile, requests, root: OnceLock::new() })
     }
 
     pub(crate) fn requests(&self) -> u64 {
@@ -232,14 +234,16 @@ impl Backend {
         }
     }
 
-    /// Fails if the root of a `file://` store is missing. Otherwise an unmounted share would look empty, and a write would recreate the
+    /// Fails if the root of a `file://` store is missing or replaced. Otherwise an unmounted share would look empty, and a write would recreate the
     /// root on the local disk.
     async fn require_directory(&self, action: &str, name: &str) -> Result<(), StoreError> {
         let Some(root) = self.location.directory.clone() else { return Ok(()) };
         let found = self.file_deadline(name, 0, blocking(move || std::fs::metadata(root))).await?;
+        let is_same = |found| self.profile == Profile::Tier || *self.root.get_or_init(|| found) == found;
         let why = match found {
-            Ok(metadata) if metadata.is_dir() => return Ok(()),
-            Ok(_) => "it is not a directory".to_owned(),
+            Ok(metadata) if !metadata.is_dir() => "it is not a directory".to_owned(),
+            Ok(metadata) if is_same((metadata.dev(), metadata.ino())) => return Ok(()),
+            Ok(_) => "the directory was replaced or unmounted meanwhile; check its mount, and try again".to_owned(),
             Err(error) => format!("the directory is not available: {error}; create or mount it"),
         };
         Err(self.unavailable(action, name, &why))

@@ -227,6 +227,18 @@ async fn a_wrong_or_missing_key_is_a_key_error_for_reads_writes_and_deletes() {
 }
 
 #[tokio::test]
+async fn a_backup_writes_nothing_into_the_mount_point_of_a_share_that_is_briefly_away() {
+    let fixture = Fixture::new();
+    let store = Store::open(&format!("file://{}", fixture.path("store").display()), StoreOptions::default()).unwrap();
+    store.put("before", data(1)).await.unwrap();
+    fs::rename(fixture.path("store"), fixture.path("share")).unwrap();
+    fs::create_dir(fixture.path("store")).unwrap();
+    assert_eq!([kind(store.put(NAME, data(1)).await), kind(store.delete("before").await)], [Unavailable; 2]);
+    fs::rename(fixture.path("share"), fixture.path("store")).unwrap();
+    store.put(NAME, data(1)).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_lost_key_ring_is_a_key_error() {
     let fixture = Fixture::new();
     fixture.encrypted().put(NAME, data(9)).await.unwrap();

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use millpond_core::config::{BackupStoreUrl, TierSettings};
+use millpond_core::entry::TierEntry;
 use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
 use millpond_core::storage::tier::shard_prefix;
@@ -215,6 +216,14 @@ impl Tier {
     /// Returns the names of a shard's objects, within its directory.
     pub async fn list(&self, shard: ShardId) -> Result<Vec<String>, StoreError> {
         self.request("list", &shard_prefix(shard), |store, dir| store.list(dir)).await
+    }
+
+    /// Like [`Tier::list`], but only for the objects of one upload.
+    pub async fn list_upload(&self, shard: ShardId, entry: &TierEntry) -> Result<Vec<String>, StoreError> {
+        let dir = entry.dir();
+        let names =
+            self.request("list", &format!("{}/{dir}", shard_prefix(shard)), |store, dir| store.list(dir)).await?;
+        Ok(names.iter().map(|name| format!("{dir}/{name}")).collect())
     }
 
     /// Returns true if a directory of a shard has any object.

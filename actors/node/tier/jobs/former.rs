@@ -129,6 +129,11 @@ impl Worker {
             let (objects, remove) = (names.len(), |name: String| store.delete(format!("{directory}/{name}")));
             stream::iter(names).map(remove).buffered(limits::TIER_REMOVALS_AT_ONCE).try_collect::<()>().await?;
             context.metrics.of::<StorageMetrics>().swept(objects);
+            // Removals succeed in an empty mount point.
+            storage.own_tier(TierUse::Check).await?;
+            if store.has_any(directory.to_string()).await? {
+                return Err(JobError::failed(format!("{url} still has objects after their removal; check its mount")));
+            }
             tracing::info!(name: "former_tier_removed", url, objects, "removed an adopted former tier");
             change_catalogue(context, former.remove()).await.map_err(JobError::waiting)?;
         }

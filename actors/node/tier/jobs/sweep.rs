@@ -234,6 +234,13 @@ impl Sweeper {
             store.delete(shard, orphan).await?;
         }
         worker.context().metrics.of::<StorageMetrics>().swept(due.len());
+        // Removals succeed in an empty mount point.
+        if is_purging && !due.is_empty() {
+            worker.own_tier(TierUse::Check).await?;
+            if store.list(shard).await?.iter().any(|name| due.contains_key(name)) {
+                return Err(JobError::waiting("the tier still has objects that were removed"));
+            }
+        }
         if is_settled {
             worker.storage.progress.lock().uploads.entry(shard).or_default().drain(..uploads.len());
         }

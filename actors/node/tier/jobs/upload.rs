@@ -217,6 +217,12 @@ impl<'w> Upload<'w> {
             _ => return Err(JobError::failed("another node has recorded another URL for the tier")),
         }
         worker.own_tier(TierUse::Change).await?;
+        // If the share was away for a moment, some objects are only in its mount point.
+        let is_complete =
+            tier::audit(&[entry], entry.term, context.tier.list_upload(shard, &entry).await?).incomplete.is_empty();
+        if !is_complete && !mutant!(FilesRemovedBeforeStored) {
+            return Err(JobError::failed("objects have left the tier during an upload; check its mount"));
+        }
         match propose_locally(context, shard, Command::encode_tier(&entry)).await {
             Some(outcome) if outcome.is_accepted => Ok(entry),
             Some(_) | None => Err(JobError::waiting("its leader or its segments changed during an upload")),
