@@ -56,6 +56,9 @@ pub struct ReplicaStatus {
     /// The segments that retention has not dropped, which may be fewer than are on disk. Only the node itself knows them.
     #[serde(skip)]
     pub retained: RetainedData,
+    /// The time in milliseconds before which idempotency keys may have been evicted early. Only the node itself knows it.
+    #[serde(skip)]
+    pub keys_complete_since: Option<u64>,
     /// The other replicas, if this one is the leader.
     pub followers: Vec<FollowerStatus>,
 }
@@ -90,6 +93,7 @@ impl ReplicaStatus {
             dropped_segments: 0,
             dropped_bytes: 0,
             retained: RetainedData::default(),
+            keys_complete_since: None,
             followers: Vec::new(),
         }
     }

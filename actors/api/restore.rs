@@ -25,6 +25,9 @@ pub struct RestoreStepRequest {
 pub enum RestoreStep {
     /// The restore begins or resumes.
     Begin,
+    /// Fails unless the cluster still recognizes the requests that it has stored since this time, in nanoseconds since the Unix epoch. It
+    /// needs cluster version 11.
+    Resume { since: i64 },
     /// Sets tenant limits. If they include a retention, the response waits until every node has applied it.
     Limits(BTreeMap<String, TenantLimits>),
     /// Seals every shard, so that later records begin a new segment. It needs cluster version 11.

@@ -14,6 +14,7 @@ use super::{BackupError, BackupHistory, BackupManifest, SavedDelete};
 use crate::cluster::{Catalogue, CatalogueValue, UndecodableObject};
 use crate::deletion::DeleteRequest;
 use crate::id::ClusterId;
+use crate::kafka::offset_base::OffsetBase;
 use crate::limits::KEY_TTL;
 
 const VERSION: u64 = 2;
@@ -86,6 +87,9 @@ pub struct RestoreOrigin {
     /// The directories of tiers that those backups name.
     #[serde(default)]
     pub later_tiers: Vec<String>,
+    /// The highest offset for Kafka's clients in each of those backups, and when that began.
+    #[serde(default)]
+    pub later_offsets: Vec<(u64, i64)>,
     /// Each shard's first offset that the backup lacks.
     pub ends: Vec<u64>,
     /// When the backup began, in nanoseconds since the Unix epoch.
@@ -103,9 +107,33 @@ impl RestoreOrigin {
             history: manifest.history.clone(),
             later_stores: Vec::new(),
             later_tiers: Vec::new(),
+            later_offsets: Vec::new(),
             ends: ends.collect(),
             began,
         }
+    }
+
+    /// Takes note of the newest backups of the cluster and of its relatives.
+    pub fn note_later(&mut self, newest: &[BackupManifest]) {
+        let histories = || newest.iter().filter_map(|manifest| manifest.history.as_ref());
+        self.later_stores = histories().flat_map(|history| history.backup_stores.clone()).collect();
+        self.later_tiers = histories().flat_map(|history| history.tiers.clone()).collect();
+        self.later_offsets = newest.iter().map(|manifest| Self::new(manifest, String::new()).last_offset()).collect();
+    }
+
+    fn last_offset(&self) -> (u64, i64) {
+        let base = self.history.as_ref().map_or(0, |history| history.offset_base);
+        (base.saturating_add(self.ends.iter().copied().max().unwrap_or(0)), self.began)
+    }
+
+    /// Returns the base of the restored cluster's offsets. It follows from the newest backups, because one that depended on the chosen
+    /// backup could be below that of an earlier restore.
+    #[must_use]
+    pub fn offset_base(&self, now: i64) -> OffsetBase {
+        let above = |(last, at)| OffsetBase::above(last, at, now);
+        let (own, _) = self.last_offset();
+        let later = self.later_offsets.iter().copied().map(above).max().filter(|base| base.0 > own);
+        later.unwrap_or_else(|| above(self.last_offset()))
     }
 
     /// Returns true if the backup has every record below `ends` that is in this directory of a tier.

@@ -503,3 +503,18 @@ fn existing_limits_are_kept_and_a_different_retention_is_reported() {
     assert_eq!(plan.kept, ["longer", "wider"]);
     assert_eq!(plan.other_retention, ["longer"]);
 }
+
+#[test]
+fn a_later_restore_gets_higher_kafka_offsets_whichever_backup_the_earlier_one_chose() {
+    let day = |days: i64| (crate::limits::OFFSETS_COUNTED_FROM + days * 86_400) * 1_000_000_000;
+    let backup = |days| {
+        let history = Some(BackupHistory { offset_base: 1 << 50, ..BackupHistory::default() });
+        BackupManifest { began: day(days), history, ..manifest("backup", ClusterId(1), &[]) }
+    };
+    let restore = |days, now| {
+        let mut origin = RestoreOrigin::new(&backup(days), String::new());
+        origin.note_later(&[backup(20)]);
+        origin.offset_base(now).0
+    };
+    assert!(1 << 50 < restore(10, day(21)) && restore(10, day(21)) + 1_000_000 < restore(20, day(21) + 60_000_000_000));
+}

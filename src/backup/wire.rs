@@ -62,6 +62,8 @@ pub enum ExtendedRequest {
     Size(ShardId),
     /// Asks a shard's leader to seal its head. The response is `()`. It needs cluster version 11.
     Seal(ShardId),
+    /// Asks a shard's leader before which time it may have evicted idempotency keys early. It needs cluster version 11.
+    KeysCompleteSince(ShardId),
 }
 
 impl ExtendedRequest {

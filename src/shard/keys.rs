@@ -184,6 +184,12 @@ impl IdempotencyKeys {
         self.list.len()
     }
 
+    /// Returns the time of the oldest key, if earlier ones may have been evicted for lack of room. A snapshot does not record evictions.
+    pub(super) fn complete_since(&self) -> Option<u64> {
+        let oldest = self.list.get(0).filter(|oldest| oldest.first > 0)?;
+        (self.evicted > 0 || self.len() >= KEYS_PER_CHUNK / 8).then_some(oldest.time)
+    }
+
     /// Returns the memory use in bytes, including chunks shared with a snapshot.
     pub(super) fn memory(&self) -> u64 {
         let held = self.list.frozen.len() * KEYS_PER_CHUNK + self.list.open.capacity();

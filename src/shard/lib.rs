@@ -510,6 +510,11 @@ impl Shard {
         self.keys.len()
     }
 
+    /// Returns the time in milliseconds before which idempotency keys may have been evicted early, if any may.
+    pub fn keys_complete_since(&self) -> Option<u64> {
+        self.keys.complete_since()
+    }
+
     /// Returns an immutable view of the records that are not in a segment yet.
     pub fn view(&self) -> HeadView {
         self.head.view()

@@ -66,6 +66,11 @@ pub(super) async fn respond(
             let bytes: u64 = sealed.map(|meta| meta.bytes).chain(unsealed).sum();
             Ok(ExtendedRequest::encode_response(&(bytes, view.first.0, view.end.0)))
         }
+        ExtendedRequest::KeysCompleteSince(shard) => {
+            seal::view(context, shard, true).await?;
+            let since = context.state.shards().status(shard).and_then(|status| status.keys_complete_since);
+            Ok(ExtendedRequest::encode_response(&since))
+        }
         ExtendedRequest::Seal(shard) => {
             seal::seal_head(context, shard).await.map(|_| ExtendedRequest::encode_response(&()))
         }

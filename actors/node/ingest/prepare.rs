@@ -422,7 +422,10 @@ fn prepare_restored(
     let origin = BatchDedupInfo { key, body: xxh3_64(&key.0.to_le_bytes()), restored: true, may_recur: true };
     let is_pinned = |stream: &StreamRecords| partition.is_some() && stream.labels.get(TOPIC_LABEL).is_some();
     let (messages, others): (Vec<_>, _) = streams.into_iter().partition(is_pinned);
-    let mut groups = origin.parts(others, &tenant, rules);
+    // Only a hash keeps a topic's messages in one partition, and so in order.
+    let has_messages = others.iter().any(|stream| stream.labels.get(TOPIC_LABEL).is_some());
+    let strategy = if has_messages { ShardRoutingStrategy::Hash } else { rules.strategy };
+    let mut groups = origin.parts(others, &tenant, &ShardSplitOptions { strategy, ..*rules });
     if let Some(shard) = partition.filter(|_| !messages.is_empty()) {
         if shard.0 >= rules.writable_shards {
             return Err(ProtocolError::Corrupt { encoding: "batch", what: format!("{shard} takes no records") });

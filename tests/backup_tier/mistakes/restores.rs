@@ -482,3 +482,25 @@ async fn a_late_record_does_not_make_a_restore_store_its_segment_before_older_on
     ages.dedup();
     assert_eq!(ages, ["10", "5", "0"], "{stored}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_is_not_resumed_once_other_requests_have_evicted_its_idempotency_keys() {
+    let (source, mut target) =
+        (Source::start(1, "1h").await, TestCluster::prepare_shards(1, 1, "memory_bytes = '256 MiB'\n", ""));
+    target.start_all().await;
+    source.back_up(1, "backups").await;
+    let restore = ["restore", "--from", &url(&source.path("backups")), "--to", &target.url(1), "--accept-duplicates"];
+    run_ok(&restore[..5], &[]).await;
+    target.forget_restore_progress().await;
+    let (path, mut ids) = ("/api/v1/restore/steps", 0..);
+    let resume =
+        serde_json::json!({"backup": source.back_up(1, "other").await.0, "step": {"resume": {"since": now()}}});
+    while target.post(1, path, "application/json", resume.to_string()).await.status != 409 {
+        let documents =
+            ids.by_ref().take(5_000).map(|id| format!("{{\"create\":{{\"_id\":\"{id}\"}}}}\n{{\"message\":\"m\"}}\n"));
+        target.post(1, "/logs/_bulk", "application/x-ndjson", documents.collect::<String>()).await;
+        assert!(ids.start < 2_000_000, "no key was evicted");
+    }
+    assert!(run_failing(&restore[..5], &[]).await.contains("may no longer deduplicate"));
+    run_ok(&restore, &[]).await;
+}

@@ -18,7 +18,6 @@ use millpond_core::backup::{RestoreHistory, RestoreOrigin, RestoreProgress, Save
 use millpond_core::cluster::{ClusterCommand, ClusterState, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ClusterId, ClusterVersion, NodeId, ShardId};
-use millpond_core::kafka::offset_base::OffsetBase;
 use millpond_core::limits;
 use tokio::time::timeout;
 
@@ -102,9 +101,7 @@ async fn inherit(
         locations::expect_backup(context, &store, backup, store.is(&origin.store)).await.map_err(unavailable)?;
         commands.extend(locations::record_origin(context, cluster, store).map_err(unavailable)?);
     }
-    let last = history.offset_base.saturating_add(origin.ends.iter().copied().max().unwrap_or(0));
-    let base = OffsetBase::above(last, origin.began, context.now());
-    commands.extend(base.raise(catalogue).map_err(unavailable)?);
+    commands.extend(origin.offset_base(context.now()).raise(catalogue).map_err(unavailable)?);
     Ok(commands)
 }
 
@@ -117,6 +114,7 @@ async fn step(context: NodeContext, request: Request) -> Result<Response, Reques
     let action = match step {
         // The backup's rules and limits are no mistake, and hide restored records.
         RestoreStep::Begin => settle_rules(&context).await.map(|()| "started".to_owned())?,
+        RestoreStep::Resume { since } => check_keys(&context, since).await.map(|()| "resumed".to_owned())?,
         RestoreStep::Limits(tenants) => {
             set_limits(&context, &tenants).await?;
             settle_rules(&context).await?;
@@ -138,6 +136,22 @@ async fn step(context: NodeContext, request: Request) -> Result<Response, Reques
         }
     };
     Ok(audited(&report, format!("restore of backup {backup}: {action}")))
+}
+
+/// Fails if a shard may have evicted an idempotency key that it got at or after `since`.
+async fn check_keys(context: &NodeContext, since: i64) -> Result<(), RequestError> {
+    upgraded_cluster(context, ClusterVersion::RECOVERY, "checks of a resumed restore").await?;
+    for shard in (0..context.state.shards().count()).map(ShardId) {
+        let complete = peer::ask_leader::<Option<u64>>(context, shard, ExtendedRequest::KeysCompleteSince);
+        if complete.await.map_err(unavailable)? > Some(since.unsigned_abs() / 1_000_000) {
+            let why = format!(
+                "{shard} has got so many other requests that it may no longer deduplicate what this restore already stored. Restore \
+                 into a new cluster, or pass --accept-duplicates"
+            );
+            return Err(RequestError::new(StatusCode::CONFLICT, why));
+        }
+    }
+    Ok(())
 }
 
 /// Ends the wait of `retention.bytes` if it would drop nothing; otherwise it waits like a stricter limit. Returns the warnings.

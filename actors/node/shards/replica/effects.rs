@@ -247,6 +247,7 @@ impl ReplicaActor {
             (status.tiered_segments, status.tiered_bytes) = state_machine.tiered();
             status.retained = millpond_core::retention::RetainedData::of(state_machine.retained_segments());
             status.first_offset = state_machine.first_offset();
+            status.keys_complete_since = state_machine.keys_complete_since();
             status.dropped_segments = state_machine.dropped().segments;
             status.dropped_bytes = state_machine.dropped().bytes;
         }

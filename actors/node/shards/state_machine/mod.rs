@@ -228,6 +228,10 @@ impl StateMachine {
         self.as_shard().is_some_and(Shard::has_too_many_claims)
     }
 
+    pub fn keys_complete_since(&self) -> Option<u64> {
+        self.as_shard()?.keys_complete_since()
+    }
+
     /// Returns the number of idempotency keys and their memory use in bytes.
     pub fn keys(&self) -> (u64, u64) {
         self.as_shard().map_or((0, 0), |shard| (shard.keys() as u64, shard.keys_memory()))

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail, ensure};
 use millpond_actors::backup::store::{BackupStore, BackupStoreError};
-use millpond_core::backup::{BackupHistory, BackupManifest};
+use millpond_core::backup::BackupManifest;
 use millpond_core::id::ClusterId;
 
 use crate::commands::{now, pluralize};
@@ -80,11 +80,11 @@ pub(crate) async fn unambiguous(
     Err(Ambiguous(lines.join("\n")).into())
 }
 
-/// Returns what the newest backups of a cluster and of its relatives say of their past.
-pub(super) async fn newest_histories(store: &BackupStore, cluster: ClusterId) -> Result<Vec<BackupHistory>> {
-    let mut histories = Vec::new();
+/// Returns the newest backups of a cluster and of its relatives.
+pub(super) async fn newest_of_relatives(store: &BackupStore, cluster: ClusterId) -> Result<Vec<BackupManifest>> {
+    let mut newest = Vec::new();
     for cluster in store.lineage().await?.relatives(cluster).into_iter().chain([cluster]) {
-        histories.extend(store.newest(cluster).await?.and_then(|newest| newest.history));
+        newest.extend(store.newest(cluster).await?);
     }
-    Ok(histories)
+    Ok(newest)
 }

@@ -11,7 +11,7 @@ use millpond_core::query::deletion::Deletion;
 use serde::Serialize;
 
 use super::RestoreTarget;
-use super::choice::newest_histories;
+use super::choice::newest_of_relatives;
 use crate::commands::storage::backup::saved_deletes;
 use crate::output::escape::escaped;
 
@@ -70,8 +70,8 @@ impl<'a> Requests<'a> {
         let newest = store.newest(manifest.cluster()).await?.and_then(|newest| newest.history).unwrap_or_default();
         let mut lost: BTreeSet<_> = newest.inherited_deletes.into_iter().filter(is_missing).collect();
         // A request that was open, or that a relative has applied, may have been cancelled. An older backup does not say which preceded it.
-        let applied =
-            newest_histories(store, manifest.cluster()).await?.into_iter().flat_map(|it| it.inherited_deletes);
+        let relatives = newest_of_relatives(store, manifest.cluster()).await?;
+        let applied = relatives.into_iter().filter_map(|it| it.history).flat_map(|it| it.inherited_deletes);
         let open = manifest.deletes.iter().flat_map(|deletes| deletes.pending.clone());
         let mut doubtful: BTreeSet<_> = applied.chain(open).filter(|id| is_missing(id) && !lost.contains(id)).collect();
         if manifest.history.is_none() {

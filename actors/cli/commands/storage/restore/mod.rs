@@ -139,7 +139,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     requests.check_complete(&store, args.later_deletes).await?;
     let (ids, deletions) = requests.compile(args.later_deletes)?;
     let mut progress = match target.saved_progress(&store).await? {
-        Some(saved) => resume(saved, cluster, args.accept_duplicates)?,
+        Some(saved) => resume(saved, &target, args.accept_duplicates).await?,
         None => {
             let drops_by_size = !args.other_retention && report.retention.is_some_and(|it| it.bytes.is_some());
             let origin = RestoreOrigin::new(&manifest, args.from.to_string());
@@ -183,6 +183,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         target.check_alone(&store, &progress, true).await?;
         progress =
             records::restore(&store, &target, &manifest, progress, deletions.into(), args.accept_data_loss).await?;
+        eprintln!(
+            "note: Kafka's consumer groups have no offsets here; without `auto.offset.reset=earliest`, they skip what they had not read"
+        );
         let at_end = Requests::read(&store, &manifest, &target).await?;
         deletes::warn_of_cancelled(&progress, &at_end.ids());
         if let Some(missed) = at_end.missed(&progress, &requests, args.later_deletes) {
@@ -241,9 +244,13 @@ async fn restore_ingest_settings(
     Ok(())
 }
 
-fn resume(mut saved: RestoreProgress, cluster: ClusterId, accepts_duplicates: bool) -> Result<RestoreProgress> {
+async fn resume(
+    mut saved: RestoreProgress,
+    target: &RestoreTarget,
+    accepts_duplicates: bool,
+) -> Result<RestoreProgress> {
     ensure!(
-        saved.cluster == cluster.0,
+        saved.cluster == target.cluster.0,
         "this restore began before the cluster was recovered, which may have lost some of its records. Restore into a new cluster"
     );
     if !saved.finished {
@@ -253,6 +260,9 @@ fn resume(mut saved: RestoreProgress, cluster: ClusterId, accepts_duplicates: bo
              Restore into a new cluster, or pass --accept-duplicates",
             timestamp::format(saved.updated)
         );
+        if !accepts_duplicates && saved.origin.is_some() {
+            target.step(RestoreStep::Resume { since: saved.updated }).await?;
+        }
         if !saved.is_fresh(now()) {
             saved.updated = now();
         }

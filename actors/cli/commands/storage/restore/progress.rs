@@ -13,7 +13,7 @@ use millpond_core::id::ClusterId;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::choice::newest_histories;
+use super::choice::newest_of_relatives;
 use super::{RestoreTarget, refusal};
 use crate::cluster::Request;
 use crate::commands::now;
@@ -70,9 +70,7 @@ impl RestoreTarget {
         drops_by_size: bool,
     ) -> Result<RestoreProgress> {
         let shards = self.client.json::<Vec<IgnoredAny>>(&Request::get("/api/v1/shards")).await?.len();
-        let histories = newest_histories(store, ClusterId(origin.cluster)).await?;
-        origin.later_tiers = histories.iter().flat_map(|history| history.tiers.clone()).collect();
-        origin.later_stores = histories.into_iter().flat_map(|history| history.backup_stores).collect();
+        origin.note_later(&newest_of_relatives(store, ClusterId(origin.cluster)).await?);
         let origin = self.history().await?.map(|_| origin);
         let keeps_partitions = origin.as_ref().is_some_and(|origin| origin.ends.len() == shards);
         if let Some(ends) = origin.as_ref().map(|origin| origin.ends.len()).filter(|_| !keeps_partitions) {
