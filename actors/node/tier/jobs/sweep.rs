@@ -127,6 +127,8 @@ pub(super) struct Sweeper {
     listed: Vec<TierEntry>,
     /// When each orphan of unknown origin was first seen.
     unaccounted: BTreeMap<String, Instant>,
+    /// The directories of the dropped bundles that are kept for an original; see [`Sweeper::hold`].
+    held: BTreeSet<String>,
     /// The bundles that were last published.
     described: Option<(Destination, Vec<TierEntry>)>,
 }
@@ -138,8 +140,8 @@ fn tier_of(view: &ShardView) -> Vec<TierEntry> {
 impl Sweeper {
     pub(crate) fn new() -> Self {
         let (due_at, unsettled_until) = (Instant::now(), Instant::now() + limits::TIER_REQUEST_DEADLINE);
-        let (listed, unaccounted) = Default::default();
-        Self { due_at, unsettled_until, listed, unaccounted, described: None }
+        let (listed, unaccounted, held) = Default::default();
+        Self { due_at, unsettled_until, listed, unaccounted, held, described: None }
     }
 
     pub(super) fn note_upload(&mut self, outcome: &Result<TierEntry, JobError>) {
@@ -197,6 +199,14 @@ impl Sweeper {
         Ok(())
     }
 
+    /// Returns until when the objects of dropped bundles are kept. Any start may be that of a copy of the cluster, and its own records
+    /// would make a size limit drop bundles that the original still has.
+    fn hold(worker: &Worker) -> Option<Instant> {
+        let context = worker.context();
+        let left = context.removal_delay().checked_sub(context.state.uptime())?;
+        context.config().cluster.retention.bytes.map(|_| Instant::now() + left)
+    }
+
     /// Lists the shard's objects, reports the missing ones, and removes the orphans that are due.
     async fn sweep(&mut self, worker: &Worker, shard: ShardId, is_purging: bool) -> Result<(), JobError> {
         let (store, delay) = (&worker.context().tier, worker.context().removal_delay());
@@ -213,10 +223,18 @@ impl Sweeper {
             Some(_) | None => barrier.term,
         };
         drop(permit);
-        let audit = tier::audit(&tier, term, objects);
+        let mut audit = tier::audit(&tier, term, objects);
         let missing = report_missing(worker, shard, &audit.incomplete).await?;
 
-        let own: BTreeSet<String> = self.listed.iter().map(TierEntry::dir).chain(uploads.iter().cloned()).collect();
+        let listed = self.listed.iter().map(TierEntry::dir);
+        let own: BTreeSet<String> = listed.chain(self.held.iter().cloned()).chain(uploads.iter().cloned()).collect();
+        let held_until = Self::hold(worker).filter(|_| !is_purging);
+        let mut held = BTreeSet::new();
+        audit.orphans.retain(|name| {
+            let dir = name.split_once('/').map(|(dir, _)| dir.to_owned());
+            let dir = dir.filter(|dir| held_until.is_some() && own.contains(dir) && !uploads.contains(dir));
+            dir.map(|dir| held.insert(dir)).is_none()
+        });
         let first_seen = |name: &String| self.unaccounted.get(name).copied().unwrap_or_else(Instant::now);
         let orphans = audit.orphans.iter().map(|name| (name.clone(), first_seen(name)));
         let (due, kept): (BTreeMap<_, _>, _) = orphans.partition(|(name, seen)| {
@@ -246,8 +264,9 @@ impl Sweeper {
         }
         let interval = if missing == 0 { limits::TIER_SWEEP_INTERVAL } else { limits::TIER_SWEEP_INTERVAL_DAMAGED };
         let sooner = kept.values().map(|seen| *seen + delay).chain((!is_settled).then_some(self.unsettled_until));
+        let sooner = sooner.chain(held_until.filter(|_| !held.is_empty()));
         self.due_at = sooner.fold(Instant::now() + interval, Instant::min);
-        (self.listed, self.unaccounted) = (tier, kept);
+        (self.listed, self.unaccounted, self.held) = (tier, kept, held);
         Ok(())
     }
 }
