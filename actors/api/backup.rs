@@ -51,6 +51,9 @@ pub struct DetachRequest {
 pub struct MoveStoreRequest {
     pub from: String,
     pub to: String,
+    /// Required if the tier is lost and the copy is incomplete.
+    #[serde(default)]
+    pub accept_data_loss: bool,
 }
 
 /// The body of `POST /api/v1/stores/accept-loss`, which gives up the records that a tiered bundle has lost.

@@ -211,8 +211,8 @@ impl StorageHandle {
 
     /// Uses a copy of the tier or of a backup store instead of the original, which is not changed. Returns false if there was no original to
     /// compare it with.
-    pub async fn move_store(&self, from: &BackupStoreUrl, to: &BackupStoreUrl) -> Outcome<bool> {
-        let (context, cluster) = (&self.context, self.current_cluster().await?);
+    pub async fn move_store(&self, from: &BackupStoreUrl, to: &BackupStoreUrl, accepts_loss: bool) -> Outcome<bool> {
+        let cluster = self.current_cluster().await?;
         if from.is(to.as_str()) {
             return Err(Refused("the two URLs are the same".to_owned()));
         }
@@ -231,6 +231,33 @@ impl StorageHandle {
             &format!("first set `tier.url` to {to}"),
         )
         .await?;
+        let (is_compared, leftovers) = if accepts_loss && self.is_tier_lost().await? {
+            (false, Vec::new())
+        } else {
+            self.check_tier_copy(&cluster, to).await?
+        };
+        if locations::known_urls(&cluster)?.iter().any(|known| from.is(known.as_str())) {
+            self.move_backups(&cluster, from, to).await?;
+        }
+        self.move_former_tiers(from, to, leftovers).await?;
+        let [old, new] = [from, to].map(|url| self.directory().map(|it| directory_url(url.as_str(), it.id)));
+        // A tier that moves back was a former one.
+        self.change(FormerTier::get(cluster.catalogue(), &new?)?.map(|former| former.remove())).await?;
+        self.change(FormerTier::at(old?).record(cluster.catalogue())).await?;
+        self.change(location.replace(&TierLocation { url: to.to_string() })).await.map(|()| is_compared)
+    }
+
+    /// Returns true if the tier is empty or does not respond.
+    async fn is_tier_lost(&self) -> Outcome<bool> {
+        let (tier, directory) = (&self.context.tier, self.directory()?.id.to_string());
+        let found = tier.in_time(async { tier.store().await?.has_any(directory).await }).await;
+        Ok(!found.unwrap_or(false))
+    }
+
+    /// Fails unless the store at `to` is a complete copy of the tier. Returns whether there was an original to compare it with, and the
+    /// directories of the former tiers that only the copy has.
+    async fn check_tier_copy(&self, cluster: &ClusterState, to: &BackupStoreUrl) -> Outcome<(bool, Vec<ClusterId>)> {
+        let context = &self.context;
         let copy = context.env.stores.open(to.to_string(), false).await?;
         let checked = Ownership::of_tier(context).check(&*copy).await;
         // A cluster that has only attached the tier has written none of its markers.
@@ -239,7 +266,7 @@ impl StorageHandle {
             "it is newer than these data directories, so do not overwrite it. Get the newer ones back, or make a new cluster with \
              `millpond store attach`"
         } else {
-            "copy everything again"
+            "copy everything again, or pass --accept-data-loss if the original is lost"
         };
         self.check_complete(&*copy, to.as_str(), advice).await?;
         let (directory, mut is_compared) = (self.directory()?.id.to_string(), false);
@@ -272,12 +299,7 @@ impl StorageHandle {
             Ok(()) | Err(OwnershipError::NotOwned { .. }) => {}
             Err(error) => return Err(error.into()),
         }
-        self.move_former_tiers(from, to, leftovers).await?;
-        let [old, new] = [from, to].map(|url| self.directory().map(|it| directory_url(url.as_str(), it.id)));
-        // A tier that moves back was a former one.
-        self.change(FormerTier::get(cluster.catalogue(), &new?)?.map(|former| former.remove())).await?;
-        self.change(FormerTier::at(old?).record(cluster.catalogue())).await?;
-        self.change(location.replace(&TierLocation { url: to.to_string() })).await.map(|()| is_compared)
+        Ok((is_compared, leftovers))
     }
 
     /// Records the former tiers that were copied along with the tier, including the `leftovers` that only the copy still has.

@@ -98,9 +98,10 @@ async fn detach(storage: StorageHandle, request: Request) -> Result<Response, Re
 }
 
 async fn move_store(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
-    let MoveStoreRequest { from, to } = body_of(&storage.context, request).await?;
+    let MoveStoreRequest { from, to, accept_data_loss } = body_of(&storage.context, request).await?;
     let (from, to) = (store_url(from)?, store_url(to)?);
-    let moved = serde_json::json!({ "done": true, "compared": storage.move_store(&from, &to).await? });
+    let moved =
+        serde_json::json!({ "done": true, "compared": storage.move_store(&from, &to, accept_data_loss).await? });
     Ok(audited(&moved, format!("moved the store {from} to {to}")))
 }
 

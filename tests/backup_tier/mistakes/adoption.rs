@@ -1,6 +1,7 @@
 //! What `store adopt` and `backup forget` accept, and what they keep refusing.
 
 use millpond_core::cluster::Marker;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::*;
 
@@ -602,4 +603,52 @@ async fn a_former_tier_that_only_the_copy_still_has_is_named_after_a_move() {
     source.change_store(&["move", &old, &new]).await.unwrap();
     let status = source.world.run(&["delete", "status", &source.delete_marked().await, "--node", &node]).await;
     assert!(status.contains(&former.replace(&old, &new)), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_size_limit_of_a_copy_removes_nothing_that_its_original_has() {
+    let mut source = Source::start(1, "1h").await;
+    let (original, objects) = (records_of(&source.world, "api").await, bundles(&source.path("tier")));
+    let limit = "[retention]\nbytes = '1 MiB'\n";
+    source.restart(|data, settings| keep_copy(data, settings + limit)).await;
+    source.change_store(&["expire", "-y"]).await.unwrap();
+    let mut numbers = 0_u64..;
+    let mut line = || (0..30).map(|_| format!("{:032x}", xxh3_128(&numbers.next().unwrap().to_le_bytes()))).collect();
+    source.world.store(1, r#"{app="load"}"#, &(0..4_000).map(|_| line()).collect::<Vec<String>>()).await;
+    source.wait_until_attachable("0 records in 0 bundles").await;
+    source.restart(|data, settings| roll_back(data, settings).replace(limit, "")).await;
+    assert!(bundles(&source.path("tier")) == objects);
+    assert_eq!(records_of(&source.world, "api").await, original);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_backups_at_the_url_of_the_tier_move_with_it() {
+    let mut source = Source::start(1, "0s").await;
+    let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "tier").await);
+    let [old, new] = ["tier", "backups"].map(|name| url(&source.path(name)));
+    source.restart(|_, settings| settings.replace(&old, &new)).await;
+    copy_dir(&source.path("tier"), &source.path("backups"));
+    source.change_store(&["move", &old, &new]).await.unwrap();
+    source.delete_marked().await;
+    source.wait_for_request("the request is done", is_done).await;
+    assert_eq!(source.restore(&id).await.0, unmarked(&original));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_incomplete_copy_replaces_the_tier_only_once_that_is_lost() {
+    let mut source = Source::start(1, "1h").await;
+    let (original, _) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
+    let ([old, new, backups], node) =
+        (["tier", "replica", "backups"].map(|name| url(&source.path(name))), source.world.url(1));
+    source.restart(|_, settings| settings.replace(&old, &new)).await;
+    copy_dir(&source.path("tier"), &source.path("replica"));
+    fs::remove_file(files(&source.path("replica"), ".blocks").remove(0)).unwrap();
+    let relocate = ["move", &old, &new, "--accept-data-loss"];
+    source.assert_refused(&relocate, "copy everything again").await;
+    fs::remove_dir_all(source.path("tier")).unwrap();
+    source.assert_refused(&relocate[..3], "--accept-data-loss").await;
+    source.change_store(&relocate).await.unwrap();
+    source.change_store(&["adopt", &new, "--accept-data-loss"]).await.unwrap();
+    run_ok(&["tier", "repair", &new, "--from", &backups, "--node", &node], &[]).await;
+    assert_eq!(records_of(&source.world, "api").await, original);
 }

@@ -65,6 +65,9 @@ enum Command {
         /// Path or URL of the copy
         #[arg(value_name = "TO", value_parser = store_argument)]
         to: BackupStoreUrl,
+        /// Go on although the tier is lost and the copy lacks objects; then adopt and repair the copy
+        #[arg(long)]
+        accept_data_loss: bool,
         #[command(flatten)]
         nodes: NodesArgs,
     },
@@ -124,8 +127,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
                 }
             }
         }
-        Command::Move { from, to, nodes } => {
-            let body = json!({ "from": from.as_str(), "to": to.as_str() });
+        Command::Move { from, to, accept_data_loss, nodes } => {
+            let body = json!({ "from": from.as_str(), "to": to.as_str(), "accept_data_loss": accept_data_loss });
             let moved: Value =
                 serde_json::from_slice(&post_within(TIMEOUT, &nodes, "/api/v1/stores/move", &body).await?)?;
             if moved["compared"] == false {
