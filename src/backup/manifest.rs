@@ -126,6 +126,9 @@ pub struct BackupHistory {
     pub inherited_deletes: Vec<String>,
     /// What the cluster adds to a record's offset for Kafka's clients.
     pub offset_base: u64,
+    /// The ids of the backups whose restores into the cluster were unfinished when this one began.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unfinished_restores: Vec<String>,
     /// The retention in the cluster file, if a limit of it was not in force yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_retention: Option<BackupRetention>,

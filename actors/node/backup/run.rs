@@ -191,13 +191,14 @@ pub(super) async fn run(
             }
         }
         may_have_uploaded = true;
+        let unfinished_restores = context.unfinished_restores().map(|restore| restore.backup).collect();
         manifest.shards = back_up_shards(context, store, &manifest, job.is_full, progress).await?;
         manifest.ended = context.now();
         follow_metadata(context).await?;
         let cluster = context.state.cluster().current();
         let access = BackupAccess::of(&cluster)?;
         if cluster.version() >= ClusterVersion::RECOVERY {
-            manifest.history = Some(history(context, &cluster, &manifest)?);
+            manifest.history = Some(BackupHistory { unfinished_restores, ..history(context, &cluster, &manifest)? });
         }
         // The version is read last, because the upgrade may have been finished before some of the segments were sealed.
         let version = context.state.cluster().version();
@@ -240,6 +241,7 @@ fn history(
         inherited_deletes: inherited.into_iter().collect(),
         offset_base: OffsetBase::of(catalogue)?.0,
         waiting_retention: super::waiting_retention(context),
+        unfinished_restores: Vec::new(),
     })
 }
 

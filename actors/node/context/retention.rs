@@ -108,7 +108,7 @@ impl NodeContext {
         (RetentionLimits { bytes, ..wanted }, in_force)
     }
 
-    fn unfinished_restores(&self) -> impl Iterator<Item = RestoreProgress> + use<> {
+    pub(crate) fn unfinished_restores(&self) -> impl Iterator<Item = RestoreProgress> + use<> {
         let restores = self.state.cluster().current().catalogue().all::<RestoreProgress>().unwrap_or_default();
         restores.into_iter().map(|restore| restore.value).filter(|restore| !restore.finished)
     }

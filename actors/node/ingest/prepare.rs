@@ -425,7 +425,8 @@ fn prepare_restored(
     // Only a hash keeps a topic's messages in one partition, and so in order.
     let has_messages = others.iter().any(|stream| stream.labels.get(TOPIC_LABEL).is_some());
     let strategy = if has_messages { ShardRoutingStrategy::Hash } else { rules.strategy };
-    let mut groups = origin.parts(others, &tenant, &ShardSplitOptions { strategy, ..*rules });
+    let rules = &ShardSplitOptions { strategy, ..*rules };
+    let mut groups = origin.parts(others, &tenant, rules);
     if let Some(shard) = partition.filter(|_| !messages.is_empty()) {
         if shard.0 >= rules.writable_shards {
             return Err(ProtocolError::Corrupt { encoding: "batch", what: format!("{shard} takes no records") });

@@ -504,3 +504,16 @@ async fn a_restore_is_not_resumed_once_other_requests_have_evicted_its_idempoten
     assert!(run_failing(&restore[..5], &[]).await.contains("may no longer deduplicate"));
     run_ok(&restore, &[]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_made_during_an_unfinished_restore_is_restored_only_by_its_name() {
+    let (mut source, target) = tokio::join!(Source::start(1, "1h"), TestCluster::start(1, ""));
+    let (original, _) = source.back_up(1, "backups").await;
+    source.restart(lose).await;
+    run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &source.world.url(1)], &[]).await;
+    source.world.forget_restore_progress().await;
+    let (partial, _) = source.back_up(1, "other").await;
+    let restore = ["restore", "--from", &url(&source.path("other")), "--to", &target.url(1), "--backup", &partial];
+    assert!(run_failing(&restore[..5], &[]).await.contains(&format!("unfinished restore of backup {original}")));
+    run_ok(&restore, &[]).await;
+}

@@ -80,6 +80,20 @@ pub(crate) async fn unambiguous(
     Err(Ambiguous(lines.join("\n")).into())
 }
 
+/// Fails for a backup of a cluster that was still being restored, unless the operator has named it.
+pub(super) fn check_whole(manifest: &BackupManifest, is_named: bool) -> Result<()> {
+    let Some(original) = manifest.history.as_ref().and_then(|history| history.unfinished_restores.first()) else {
+        return Ok(());
+    };
+    let (id, original) = (&manifest.id, escaped(original));
+    let why = format!(
+        "backup {id} was made during an unfinished restore of backup {original}, so it may lack records of that one"
+    );
+    ensure!(is_named, "{why}; choose either with --backup");
+    eprintln!("warning: {why}");
+    Ok(())
+}
+
 /// Returns the newest backups of a cluster and of its relatives.
 pub(super) async fn newest_of_relatives(store: &BackupStore, cluster: ClusterId) -> Result<Vec<BackupManifest>> {
     let mut newest = Vec::new();

@@ -130,6 +130,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let cluster = report.cluster.context("the cluster has not formed yet")?;
     let cluster = ClusterId(u128::from_str_radix(&cluster, 16).context("unexpected response")?);
     let manifest = if args.backup.is_some() { manifest } else { unambiguous(&store, manifest, Some(cluster)).await? };
+    choice::check_whole(&manifest, args.backup.is_some())?;
     let saved = store.access(&manifest.id).await?;
     if !args.other_retention {
         retention::await_same(&nodes, &manifest).await?;
@@ -183,9 +184,6 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         target.check_alone(&store, &progress, true).await?;
         progress =
             records::restore(&store, &target, &manifest, progress, deletions.into(), args.accept_data_loss).await?;
-        eprintln!(
-            "note: Kafka's consumer groups have no offsets here; without `auto.offset.reset=earliest`, they skip what they had not read"
-        );
         let at_end = Requests::read(&store, &manifest, &target).await?;
         deletes::warn_of_cancelled(&progress, &at_end.ids());
         if let Some(missed) = at_end.missed(&progress, &requests, args.later_deletes) {

@@ -59,6 +59,9 @@ pub(super) async fn restore(
     if state.progress.lost > 0 {
         say!("gave up {} that the store has lost", pluralize(state.progress.lost, "records"))?;
     }
+    eprintln!(
+        "note: Kafka's consumer groups have no offsets here; without `auto.offset.reset=earliest`, they skip what they had not read"
+    );
     Ok(state.progress)
 }
 
