@@ -265,6 +265,8 @@ async fn a_tier_that_is_attached_on_a_host_whose_clock_is_ahead_keeps_its_record
     source.restart(|_, settings| settings + "\n[retention]\nage = '30d'\n").await;
     source.world.run(&["store", "expire", "-y", "--node", &source.world.url(1)]).await;
     source.wait_until_attachable("40 records").await;
+    // A dry run gets this far only once the tier describes the new retention.
+    source.wait_until_attachable("nothing was attached").await;
     source.world.shift_clock(1, 60 * 24 * 3_600);
     source.lose_and_attach().await;
     wait_until("retention waits", WAIT_TIMEOUT, async || {

@@ -63,10 +63,11 @@ async fn the_size_limit_waits_after_a_restore_only_if_it_would_drop_records() {
     }
     let later = url(&wide.dir.path().join("backups"));
     wide.run(&["backup", "run", &later, "--node", &wide.url(1)]).await;
-    assert!(
-        containing(&wide.dir.path().join("backups/backups"), "2 MiB").is_empty(),
-        "a waiting limit is not handed on"
-    );
+    let file = files(&wide.dir.path().join("backups/backups"), ".json").remove(0);
+    let manifest =
+        BackupManifest::decode(file.file_stem().unwrap().to_str().unwrap(), &fs::read(&file).unwrap()).unwrap();
+    assert_eq!(manifest.retention.unwrap().bytes, None, "a waiting limit is not handed on");
+    assert_eq!(manifest.history.unwrap().waiting_retention.unwrap().bytes.unwrap(), "2 MiB");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
