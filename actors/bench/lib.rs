@@ -297,7 +297,7 @@ fn median(mut times: Vec<Duration>) -> Duration {
     quantile(&times, 0.5)
 }
 
-/// Returns the median of each of the samples' values. Panics if there is no sample.
+/// Returns the median of each column. Panics if `samples` is empty.
 fn column_medians<const N: usize>(mut samples: Vec<[f64; N]>) -> [f64; N] {
     std::array::from_fn(|at| {
         samples.sort_by(|a, b| a[at].total_cmp(&b[at]));
