@@ -123,17 +123,17 @@ impl Stores {
         for (object, _) in bundle.index_parts() {
             parts.push(self.get(&object).await?.unwrap_or_default());
         }
-        let (segments, index) = match index::segments_of(bundle, &parts) {
-            Some(segments) => (segments, None),
-            None => match self.rebuild_index(bundle).await? {
-                Some((segments, index)) => (segments, Some(index)),
-                None => {
-                    findings.lost.push((bundle.meta().span, "their index is lost, and their segments too"));
-                    return self
-                        .salvage(bundle, erased, findings, self.surviving(bundle).await?.into_values().collect(), 1)
-                        .await;
-                }
-            },
+        let (segments, index) = if let Some(segments) = index::segments_of(bundle, &parts) {
+            (segments, None)
+        } else if let Some((segments, index)) = self.inherited_index(bundle).await? {
+            (segments, Some(index))
+        } else {
+            let surviving = self.surviving(bundle).await?;
+            let Some((segments, index)) = self.rebuild_index(bundle, &surviving).await? else {
+                findings.lost.push((bundle.meta().span, "their index is lost, and their segments too"));
+                return self.salvage(bundle, erased, findings, surviving.into_values().collect(), 1).await;
+            };
+            (segments, Some(index))
         };
         for meta in segments {
             match self.load(bundle, &meta).await?.map(|verified| verified.replacement) {
@@ -241,24 +241,29 @@ impl Stores {
         Ok(None)
     }
 
-    /// Finds the bundle's segments among its surviving objects and in the backups, newest first. Returns them and the index.
-    async fn rebuild_index(&self, bundle: &TieredBundle) -> Result<Option<(Vec<SegmentMeta>, Bytes)>> {
+    /// Returns the bundle's segments and index, if a predecessor has that index.
+    async fn inherited_index(&self, bundle: &TieredBundle) -> Result<Option<(Vec<SegmentMeta>, Bytes)>> {
         let mut inherited = Vec::new();
         for (object, _) in bundle.index_parts() {
             inherited.push(self.inherited(&object).await?);
         }
-        if let Some(segments) = index::segments_of(bundle, &inherited) {
-            return Ok(Some((segments, inherited.concat().into())));
-        }
-        let surviving = self.surviving(bundle).await?;
-        if let Some(rebuilt) = self.try_segments(bundle, &surviving).await? {
+        Ok(index::segments_of(bundle, &inherited).map(|segments| (segments, inherited.concat().into())))
+    }
+
+    /// Finds the bundle's segments among the `surviving` ones and in the backups, newest first. Returns them and the index.
+    async fn rebuild_index(
+        &self,
+        bundle: &TieredBundle,
+        surviving: &BTreeMap<Offset, SegmentMeta>,
+    ) -> Result<Option<(Vec<SegmentMeta>, Bytes)>> {
+        if let Some(rebuilt) = self.try_segments(bundle, surviving).await? {
             return Ok(Some(rebuilt));
         }
         for backups in &self.backups {
             for id in backups.backups().await?.into_iter().rev() {
                 let Some(manifest) = self.own_manifest(backups, &id).await? else { continue };
                 let mut candidates = segments_in_backup(backups, manifest, bundle).await?;
-                candidates.extend(&surviving);
+                candidates.extend(surviving);
                 if let Some(rebuilt) = self.try_segments(bundle, &candidates).await? {
                     return Ok(Some(rebuilt));
                 }
