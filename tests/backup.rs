@@ -468,6 +468,7 @@ async fn a_changed_schedule_retires_no_backup_until_the_wait_ends() {
     assert_eq!(count("retired"), 0);
     world.cluster.set_cluster_settings(&(schedule(1) + "[retention]\nfree_after = '0s'\n")).unwrap();
     world.run(&["config", "reload", "--node", &world.url(1)]).await;
+    world.run(&expire).await;
     wait_for("retired", 3).await;
 }
 

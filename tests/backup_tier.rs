@@ -283,8 +283,9 @@ async fn nothing_is_uploaded_to_an_emptied_tier_and_backups_go_on_once_its_bundl
     assert_eq!(files(&tier, ""), [""; 0].map(PathBuf::from));
 
     source.world.cluster.node(1).terminate(WAIT_TIMEOUT).await.unwrap();
-    fs::write(&file, settings + "\n[retention]\nage = \"2d\"\nfree_after = \"0s\"\n").unwrap();
+    fs::write(&file, settings + "\n[retention]\nage = \"2d\"\n").unwrap();
     source.world.start_node(1).await;
+    source.world.end_waits(1).await;
     source.back_up(1, "backups").await;
     assert!(run_ok(&["backup", "verify", &url(&source.path("backups"))], &[]).await.contains("40 records"));
 }
@@ -310,6 +311,7 @@ async fn recover_lagging_survivor(skips_tier: bool) -> String {
     fs::write(&file, settings + "\n[retention]\nage = '2d'\nfree_after = '0s'\n").unwrap();
     source.world.cluster.node(2).start().unwrap();
     source.world.start_node(3).await;
+    source.world.end_waits(3).await;
     source.store(0).await;
     wait_until("the old bundle has expired, and the rest is tiered", WAIT_TIMEOUT, async || {
         let last = files(&source.path("tier"), &format!("{}.blocks", 6 * EACH - 1));

@@ -344,6 +344,7 @@ async fn retention_rules_and_tenant_limits_free_records_only_with_free_and_after
     assert_only_hidden(&world).await;
 
     restart(&mut world, &settings("free = true, free_after = \"1s\"")).await;
+    world.end_waits(1).await;
     wait_until("the records are freed", WAIT_TIMEOUT, async || match nodes_with(MARKER) {
         0 => Ok(()),
         nodes => Err(format!("{nodes} nodes have them")),

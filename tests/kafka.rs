@@ -244,6 +244,7 @@ async fn deleted_messages_are_skipped_and_an_offset_that_retention_has_removed_i
 
     world.cluster.set_cluster_settings("[retention]\nage = \"1s\"\nfree_after = \"0s\"\n").unwrap();
     world.run(&["config", "reload", "--node", &world.url(1)]).await;
+    world.end_waits(1).await;
     wait_until("the partition starts after the messages", WAIT_TIMEOUT, async || {
         let start = listener.connect().await.list_offset(TOPIC, 0, -2).await.unwrap();
         if start == Ok(3) { Ok(()) } else { Err(format!("{start:?}")) }

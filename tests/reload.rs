@@ -106,7 +106,9 @@ async fn a_reloaded_retention_rule_hides_shows_and_erases_records() {
     let (_, printed) = reload(&world).await;
     assert!(printed.contains("rules erase up to 1 of the 1 sealed records"), "{printed}");
     world.cluster.set_cluster_settings(&rule(", free = true, free_after = '0s'")).unwrap();
-    assert_eq!(reload(&world).await.0, 0);
+    let (_, printed) = reload(&world).await;
+    assert!(printed.contains("rules erase up to 1 of the 1 sealed records"), "a shorter wait waits too: {printed}");
+    world.end_waits(1).await;
     wait_until("the record is erased", WAIT_TIMEOUT, || async {
         let erased = metric(&world, 1, ERASED).await;
         if erased == 1 { Ok(()) } else { Err(erased.to_string()) }

@@ -43,6 +43,7 @@ async fn old_segments_move_to_the_bucket_once_and_every_node_gives_the_same_answ
     .await;
     assert!(tiered.bucket.list().await.contains_key(&orphan));
     tiered.restart_with(&format!("{}[retention]\nfree_after = '1s'\n", tier_settings(&tiered.bucket.url()))).await;
+    tiered.world.end_waits(1).await;
     let objects = tiered.wait_for_segment_objects(segments).await;
     assert!(!objects.contains(&orphan) && objects.contains(&foreign), "{objects:?}");
 
@@ -98,6 +99,7 @@ async fn reads_are_explained_and_cached_within_the_limit_and_expired_bundles_are
             tier_settings(&tiered.bucket.url())
         ))
         .await;
+    tiered.world.end_waits(1).await;
     tiered.wait_for_segment_objects(tiered.old_files.len() / 2).await;
     assert_eq!(tiered.explain(1, OLD).await.0, OLD_RECORDS / 2);
 }
@@ -228,6 +230,7 @@ async fn uploads_continue_while_removals_fail_and_renewed_credentials_need_no_re
     objects.retain(|name, _| name.ends_with(".blocks"));
     tiered.bucket.set_mode(ProxyMode::FailRemovals).await;
     tiered.restart_with(&expire_and_tier_all).await;
+    tiered.world.end_waits(1).await;
     tiered.wait_until_deleted(&recent).await;
     let after = tiered.bucket.list().await;
     assert!(objects.keys().all(|name| after.contains_key(name)), "the removals must have failed");

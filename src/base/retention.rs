@@ -58,6 +58,35 @@ pub struct AcceptedRetention {
     pub pending: Option<(RetentionLimits, i64)>,
     #[serde(default)]
     pub clock: Option<WatchedClock>,
+    #[serde(default)]
+    pub delay: Option<AcceptedDelay>,
+}
+
+/// The length of the wait. A shorter one may come with the mistake, as in the settings of another cluster, so it waits too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcceptedDelay {
+    pub in_force: Duration,
+    /// Another length, and when it takes over, in nanoseconds since the Unix epoch.
+    pub pending: Option<(Duration, i64)>,
+}
+
+impl AcceptedDelay {
+    /// No wait is upheld for longer than the default against the settings.
+    pub fn at_once(wanted: Duration) -> Self {
+        Self { in_force: wanted.min(limits::RETENTION_FREE_AFTER), pending: None }
+    }
+
+    /// Returns the record for settings that say `wanted`. A longer wait is not recorded at once either, so that it can be undone.
+    #[must_use]
+    pub fn advance(self, wanted: Duration, now: i64) -> Self {
+        let (settled, latest) = (Self::at_once(wanted), now.saturating_add(nanos(limits::RETENTION_FREE_AFTER)));
+        let known = self.pending.filter(|(pending, at)| *pending == settled.in_force && *at <= latest);
+        let at = known.map_or(now.saturating_add(nanos(self.in_force.max(settled.in_force))), |(_, at)| at);
+        if settled.in_force == self.in_force || at <= now {
+            return settled;
+        }
+        Self { pending: Some((settled.in_force, at)), ..self }
+    }
 }
 
 /// The cluster's time as it was last seen. A jump forward is either an outage or wrong clocks, so it waits like a stricter limit.
@@ -103,7 +132,7 @@ impl AcceptedRetention {
     pub const NAME: &str = "limits";
 
     pub fn at_once(in_force: RetentionLimits) -> Self {
-        Self { in_force, pending: None, clock: None }
+        Self { in_force, pending: None, clock: None, delay: None }
     }
 
     /// Returns the time by which data may be removed for good: `now` without the jumps that still wait.
@@ -126,9 +155,9 @@ impl AcceptedRetention {
     pub fn advance(self, wanted: RetentionLimits, now: i64, delay: Duration) -> Self {
         let clock = Some(self.clock.map_or(WatchedClock::steady(now), |clock| clock.advance(now, delay)));
         let (in_force, since) = (self.in_force.loosest(wanted), self.pending_since(wanted).unwrap_or(now).min(now));
-        let waiting = Self { in_force, pending: Some((wanted, since)), clock };
+        let waiting = Self { in_force, pending: Some((wanted, since)), clock, ..self };
         if in_force == wanted || since <= before(waiting.removal_time(now), delay) || crate::mutant!(RetentionAtOnce) {
-            return Self { clock, ..Self::at_once(wanted) };
+            return Self { in_force: wanted, pending: None, ..waiting };
         }
         waiting
     }
@@ -431,6 +460,17 @@ mod tests {
     const DAY: i64 = 24 * HOUR;
 
     /// Runs a cluster without limits, whose clock shows each of these spans in turn.
+    #[test]
+    fn a_shorter_wait_waits_itself_for_at_most_a_day_and_a_longer_one_can_be_undone() {
+        let (day, end) = (limits::RETENTION_FREE_AFTER, nanos(limits::RETENTION_FREE_AFTER));
+        let shortened = AcceptedDelay::at_once(day * 90).advance(Duration::ZERO, 0).advance(Duration::ZERO, end - 1);
+        assert_eq!([shortened.in_force, shortened.advance(Duration::ZERO, end).in_force], [day, Duration::ZERO]);
+        assert_eq!(shortened.advance(day, end - 1).advance(Duration::ZERO, end).in_force, day);
+        let none = AcceptedDelay::at_once(Duration::ZERO);
+        assert_eq!(none.advance(day, 0).advance(Duration::ZERO, 1), none);
+        assert_eq!(none.advance(day, 0).advance(day, end).in_force, day);
+    }
+
     fn watch(spans: impl IntoIterator<Item = (i64, i64)>) -> AcceptedRetention {
         let (limits, delay) = (RetentionLimits::default(), limits::RETENTION_FREE_AFTER);
         let times = spans.into_iter().flat_map(|(from, to)| (from..=to).step_by(60 * SECOND as usize));

@@ -102,11 +102,6 @@ impl RetentionSettings {
         Ok(self)
     }
 
-    /// Returns the oldest timestamp that is retained at `now`, or `None` without an age limit.
-    pub fn oldest(&self, now: i64) -> Option<i64> {
-        self.limits().policy(1).oldest(now)
-    }
-
     pub fn limits(&self) -> RetentionLimits {
         RetentionLimits { age: self.age.map(|age| age.0), bytes: self.bytes.map(|bytes| bytes.0) }
     }

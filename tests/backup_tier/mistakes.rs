@@ -673,6 +673,26 @@ async fn a_stricter_age_warns_of_the_old_records_behind_recent_ones() {
         source.wait_for_local_segments(|names| names.len() == segments).await;
     }
     source.world.cluster.set_cluster_settings("retention = { age = '5d' }\n").unwrap();
-    let reloaded = source.world.command(&["config", "reload", "--node", &source.world.url(1)]).await;
-    assert!(format!("{reloaded:?}").contains("removes up to 40 of the 80"), "{reloaded:?}");
+    // A segment's file appears before its seal is committed.
+    wait_until("the reload warns", WAIT_TIMEOUT, async || {
+        let reloaded =
+            format!("{:?}", source.world.command(&["config", "reload", "--node", &source.world.url(1)]).await);
+        if reloaded.contains("removes up to 40 of the 80") { Ok(()) } else { Err(reloaded) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_retention_table_of_another_cluster_neither_shortens_its_own_wait_nor_refuses_late_records() {
+    let mut source = Source::start(1, "1h").await;
+    let (before, table) = (records_of(&source.world, "api").await, "[retention]\nage = '1s'\nfree_after = '0s'\n");
+    source.restart(|_, settings| settings + table).await;
+    wait_until("the limit is recorded as pending", WAIT_TIMEOUT, async || {
+        let pending = crate::harness::metric(&source.world, 1, "millpond_retention_pending").await;
+        if pending == 1 { Ok(()) } else { Err(pending.to_string()) }
+    })
+    .await;
+    source.store(2).await;
+    source.restart(|_, settings| settings.replace(table, "")).await;
+    assert_eq!(records_of(&source.world, "api").await.len(), before.len() + 2 * EACH);
 }

@@ -213,6 +213,15 @@ impl TestCluster {
         tokio::process::Command::new(MILLPOND).args(arguments).output().await.unwrap()
     }
 
+    /// Puts a node's retention settings in force at once. That is refused until the other nodes have announced the same.
+    pub async fn end_waits(&self, node: u64) {
+        wait_until("the waits end", WAIT_TIMEOUT, async || {
+            let output = self.command(&["store", "expire", "-y", "--node", &self.url(node)]).await;
+            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+        })
+        .await;
+    }
+
     /// Runs a command that must succeed, and returns its stdout.
     pub async fn run(&self, arguments: &[&str]) -> String {
         let output = self.command(arguments).await;

@@ -10,7 +10,7 @@ use millpond_core::config::{ByteSize, ConfigDuration, RetentionSettings};
 use millpond_core::entry::SegmentMeta;
 use millpond_core::id::{ClusterVersion, NodeId, ShardId};
 use millpond_core::limits;
-use millpond_core::retention::{RetentionLimits, RetentionRule};
+use millpond_core::retention::{AcceptedDelay, RetentionLimits, RetentionRule};
 use millpond_core::storage::segment_list::ListEntry;
 use millpond_core::time::{nanos, to_rfc3339};
 use tokio::sync::oneshot;
@@ -51,16 +51,20 @@ impl NodeContext {
     }
 
     /// Returns `free_after`, but at least the default if its unit is `M`, which means minutes and is easily mistaken for months.
-    fn own_delay(&self) -> Duration {
+    pub(super) fn own_delay(&self) -> Duration {
         let settings = &self.config().cluster;
         let is_ambiguous = settings.ambiguous_durations.iter().any(|(key, _)| key == "retention.free_after");
         settings.retention.removal_delay().max(if is_ambiguous { limits::RETENTION_FREE_AFTER } else { Duration::ZERO })
     }
 
+    fn accepted_delay(&self) -> Option<AcceptedDelay> {
+        self.state.time().accepted_retention()?.delay
+    }
+
     /// Returns for how long a removal that may be a mistake is put off. A shorter wait than the default may be the mistake itself, so it
-    /// applies only once the nodes have agreed for that long.
+    /// applies only once the cluster has accepted it, and the nodes have agreed for that long.
     pub(crate) fn removal_delay(&self) -> Duration {
-        let own = self.own_delay();
+        let own = self.own_delay().max(self.accepted_delay().map_or(Duration::ZERO, |it| it.in_force));
         let is_recent = self.state.peers().last_disagreement().is_some_and(|last| last.elapsed() < own);
         let is_disputed = is_recent || self.nodes_with_other_retention().is_some();
         if is_disputed { own.max(limits::RETENTION_FREE_AFTER) } else { own }
@@ -108,18 +112,30 @@ impl NodeContext {
         (RetentionLimits { bytes, ..wanted }, in_force)
     }
 
+    /// A restore that was abandoned is forgotten when its backup may be.
     pub(crate) fn unfinished_restores(&self) -> impl Iterator<Item = RestoreProgress> + use<> {
+        let since = self.now().saturating_sub(nanos(limits::BACKUP_SAFETY));
         let restores = self.state.cluster().current().catalogue().all::<RestoreProgress>().unwrap_or_default();
-        restores.into_iter().map(|restore| restore.value).filter(|restore| !restore.finished)
+        restores
+            .into_iter()
+            .map(|restore| restore.value)
+            .filter(move |restore| !restore.finished && restore.updated > since)
     }
 
-    /// Returns this node's settings without the limits that are still waiting. A cluster that attaches the tier applies these at once.
-    pub fn settled_retention(&self) -> RetentionSettings {
-        let settings = self.config().cluster.retention.clone();
+    /// Returns this node's limits without those that are still waiting.
+    pub(crate) fn settled_limits(&self) -> RetentionLimits {
+        let wanted = self.config().cluster.retention.limits();
         // Until the upgrade is finished, they wait after every start, and a backup must name them as it did in the older build.
-        let is_upgraded = self.state.cluster().version() >= ClusterVersion::RECOVERY;
-        let Some(accepted) = self.state.time().accepted_retention().filter(|_| is_upgraded) else { return settings };
-        let RetentionLimits { age, bytes } = accepted.in_force.loosest(settings.limits());
+        let may_wait =
+            wanted != RetentionLimits::default() && self.state.cluster().version() >= ClusterVersion::RECOVERY;
+        let accepted = may_wait.then(|| self.state.time().accepted_retention()).flatten();
+        accepted.map_or(wanted, |accepted| accepted.in_force.loosest(wanted))
+    }
+
+    /// Returns this node's settings with [`Self::settled_limits`]. A cluster that attaches the tier applies these at once.
+    pub fn settled_retention(&self) -> RetentionSettings {
+        let (settings, RetentionLimits { age, bytes }) =
+            (self.config().cluster.retention.clone(), self.settled_limits());
         RetentionSettings { age: age.map(ConfigDuration), bytes: bytes.map(ByteSize), ..settings }
     }
 
@@ -140,14 +156,12 @@ impl NodeContext {
             .flatten()
     }
 
-    /// Describes the unfinished restores. One that was abandoned is forgotten when its backup may be.
     pub fn restore_warnings(&self) -> impl Iterator<Item = ConfigProblem> {
-        let since = self.now().saturating_sub(nanos(limits::BACKUP_SAFETY));
         let describe = |RestoreProgress { backup, .. }| {
             let problem = format!("the restore of backup {backup} is unfinished, so some of its records are missing");
             warning(problem, format!("Unless it is running, resume it with `millpond restore --backup {backup}`."))
         };
-        self.unfinished_restores().filter(move |restore| restore.updated > since).map(describe)
+        self.unfinished_restores().map(describe)
     }
 
     /// Gives an upper bound, because the exact number would take a scan of the segments.
@@ -198,7 +212,7 @@ impl NodeContext {
         let (policy, now) = (wanted.policy(self.state.shards().initial_count()), self.now());
         let since = accepted.pending_since(wanted).unwrap_or(now);
         // Expired records are also erased behind a segment that stays.
-        let oldest = policy.oldest(since.saturating_add(nanos(self.own_delay())).max(now));
+        let oldest = policy.oldest(self.wait_ends(since).max(now));
         let (mut expired, mut all) = (0, 0);
         for segments in self.sealed_segments().await {
             let first = policy.first_to_keep(segments.iter(), u64::try_from(now / 1_000_000).unwrap_or(0));
@@ -222,7 +236,14 @@ impl NodeContext {
     }
 
     pub(crate) fn end_of_wait(&self, since: i64) -> String {
-        format!("{:.0}", to_rfc3339(since.saturating_add(nanos(self.own_delay()))))
+        format!("{:.0}", to_rfc3339(self.wait_ends(since)))
+    }
+
+    fn wait_ends(&self, since: i64) -> i64 {
+        let (own, after) = (self.own_delay(), |delay| since.saturating_add(nanos(delay)));
+        let upheld =
+            self.accepted_delay().and_then(|it| Some(it.advance(own, self.now()).pending?.1.min(after(it.in_force))));
+        upheld.unwrap_or(0).max(after(own))
     }
 }
 

@@ -12,7 +12,7 @@ use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState, Undec
 use millpond_core::config::Config;
 use millpond_core::id::ClusterVersion;
 use millpond_core::limits;
-use millpond_core::retention::{AcceptedRetention, RetentionLimits, RetentionRule};
+use millpond_core::retention::{AcceptedDelay, AcceptedRetention, RetentionLimits, RetentionRule};
 use millpond_core::time::nanos;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -200,7 +200,15 @@ impl Settings<'_> {
         let is_watched = is_upgraded
             && (self.has_records()
                 || self.context.state.time().accepted_retention().is_none_or(|it| it.clock.is_some()));
-        let watched = |next: AcceptedRetention| AcceptedRetention { clock: next.clock.filter(|_| is_watched), ..next };
+        let own = self.context.own_delay();
+        let watched = |next: AcceptedRetention| {
+            let delay = match (recorder, next.delay) {
+                (Recorder::Follower, delay) => delay,
+                (Recorder::Leader, Some(last)) => Some(last.advance(own, next.removal_time(self.context.now()))),
+                (Recorder::Leader | Recorder::Operator, _) => Some(AcceptedDelay::at_once(own)),
+            };
+            AcceptedRetention { clock: next.clock.filter(|_| is_watched), delay, ..next }
+        };
         let (wanted, now, delay) = (self.config.cluster.retention.limits(), self.context.now(), self.delay);
         let Some(recorded) = self.cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME)? else {
             // The limits of the older build are unknown, and the file may have been edited for the upgrade.

@@ -136,7 +136,8 @@ impl Ingester {
         }
         let (earliest, latest) = (time.earliest, time.ceiling());
         let removal = node_state.time().without_jumps(earliest);
-        let oldest = config.cluster.retention.oldest(removal).max(bounds.retention_cutoff(removal));
+        // An age that waits may be a mistake, and senders do not repeat what was refused.
+        let oldest = self.context.settled_limits().policy(1).oldest(removal).max(bounds.retention_cutoff(removal));
         let now = if earliest == latest { latest } else { node_state.time().agreed(now).min(latest) };
         let acceptance = TimestampBounds { now, latest, oldest };
         self.keep_ticking();
