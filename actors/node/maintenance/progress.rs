@@ -33,6 +33,8 @@ pub(crate) struct Progress {
     pub(crate) tiers: BTreeMap<ShardId, TierStatus>,
     /// The directories of the uploads that this node has begun since its last sweep of each shard.
     pub(crate) uploads: BTreeMap<ShardId, Vec<String>>,
+    /// When this node first marked the tier since it started.
+    pub(crate) first_claim: Option<tokio::time::Instant>,
     /// The reason why this node, as the metadata leader, cannot advance delete requests.
     pub(crate) coordinator_error: Option<String>,
     /// The reason why it cannot pass inherited requests on to a backup store.

@@ -12,6 +12,7 @@ use millpond_core::id::{ClusterId, Offset, RaftIndex, ShardId};
 use millpond_core::limits;
 use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
 use millpond_core::recovery::foreign_deletes;
+use millpond_core::shard::first_local;
 use millpond_core::storage::tier::shard_prefix;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -137,7 +138,11 @@ impl StorageHandle {
             )));
         }
         let other: Option<ClusterDescription> = unless_damaged(other)?;
-        let unlisted = self.unlisted_records(&*store, directory, other.as_ref()).await?;
+        let was_used = matches!(
+            checked,
+            Err(OwnershipError::NotOwned { why: NotOwned::UsedByCopy | NotOwned::UsedAfterUpgrade, .. })
+        );
+        let unlisted = self.unlisted_records(&*store, directory, other.as_ref(), was_used).await?;
         if unlisted > 0
             && !request.accept_data_loss
             && matches!(checked, Err(OwnershipError::NotOwned { why: NotOwned::Outdated, .. }))
@@ -204,12 +209,14 @@ impl StorageHandle {
         requests
     }
 
-    /// Counts the records in the bundles that this cluster neither lists nor has dropped. A listing stands in for a lost description.
+    /// Counts the records in the bundles that this cluster neither lists nor has dropped. A listing stands in for a lost description,
+    /// and for the last one, which a copy that `was_used` may not have published.
     async fn unlisted_records(
         &self,
         store: &dyn ObjectStore,
         TierDirectory { id: directory, is_read_only }: TierDirectory,
         other: Option<&ClusterDescription>,
+        was_used: bool,
     ) -> Outcome<u64> {
         let shards = other.map_or(self.context.state.shards().count(), |other| other.shards);
         let mut records = 0;
@@ -219,14 +226,17 @@ impl StorageHandle {
                 let own = peer::shard_tier(&self.context, shard).await.map_err(Unavailable)?;
                 (first, listed) = (own.first, own.bundles.iter().map(TierEntry::dir).collect());
             }
-            let Some(ShardDescription { bundles, .. }) = described(store, directory, shard).await? else {
+            let description: Option<ShardDescription> = described(store, directory, shard).await?;
+            if description.is_none() || was_used && !is_read_only {
+                let undescribed =
+                    description.as_ref().map_or(first, |it| first_local(&it.bundles, it.first).max(first));
                 let names = store.list(format!("{directory}/{}", shard_prefix(shard))).await?;
                 let unlisted =
                     names.iter().filter_map(|name| name.split_once('/')).filter(|(dir, _)| !listed.contains(*dir));
-                let spans = unlisted.filter_map(|(_, file)| segment_offsets(file)).filter(|(_, to)| *to >= first);
+                let spans = unlisted.filter_map(|(_, file)| segment_offsets(file)).filter(|(_, to)| *to >= undescribed);
                 records += spans.map(|(from, to)| to.0.saturating_sub(from.0).saturating_add(1)).sum::<u64>();
-                continue;
-            };
+            }
+            let Some(ShardDescription { bundles, .. }) = description else { continue };
             // The old cluster may have raised its retention since the attachment.
             if let Some(other) = other.filter(|_| is_read_only) {
                 let (spans, millis) =

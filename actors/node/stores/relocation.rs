@@ -231,13 +231,15 @@ impl StorageHandle {
             &format!("first set `tier.url` to {to}"),
         )
         .await?;
-        let (is_compared, leftovers) = if accepts_loss && self.is_tier_lost().await? {
-            (false, Vec::new())
-        } else {
-            self.check_tier_copy(&cluster, to).await?
-        };
+        let is_lost = accepts_loss && self.is_tier_lost().await?;
+        let (is_compared, leftovers) =
+            if is_lost { (false, Vec::new()) } else { self.check_tier_copy(&cluster, to).await? };
         if locations::known_urls(&cluster)?.iter().any(|known| from.is(known.as_str())) {
-            self.move_backups(&cluster, from, to).await?;
+            match self.move_backups(&cluster, from, to).await {
+                // The backups stay at the old URL, so deletes wait until the operator has detached it.
+                Err(Refused(why)) if is_lost => tracing::warn!(%from, %why, "the backups do not move with the tier"),
+                moved => drop(moved?),
+            }
         }
         self.move_former_tiers(from, to, leftovers).await?;
         let [old, new] = [from, to].map(|url| self.directory().map(|it| directory_url(url.as_str(), it.id)));

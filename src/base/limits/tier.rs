@@ -47,7 +47,9 @@ pub const TIER_SWEEP_INTERVAL: Duration = Duration::from_secs(86_400);
 pub const TIER_SWEEP_INTERVAL_DAMAGED: Duration = Duration::from_secs(60);
 /// The interval at which a leader checks that its cluster still owns the tier. It costs a listing and a read.
 pub const TIER_OWNER_INTERVAL: Duration = Duration::from_secs(300);
-/// That interval while the check fails.
+/// The time that an original gets to notice that its copy has marked the tier.
+pub const TIER_OWNER_NOTICE: Duration = TIER_OWNER_INTERVAL.saturating_mul(2);
+/// The interval of the check while it fails.
 pub const TIER_OWNER_RETRY: Duration = Duration::from_secs(10);
 /// The objects of a former tier that are removed at once.
 pub const TIER_REMOVALS_AT_ONCE: usize = 16;

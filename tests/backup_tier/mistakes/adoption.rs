@@ -519,7 +519,7 @@ impl Source {
         self.world.run(&[&attach[..], &[standby.to_str().unwrap()]].concat()).await;
     }
 
-    async fn wait_for_description(&self, request: &str, is_named: bool) {
+    pub(super) async fn wait_for_description(&self, request: &str, is_named: bool) {
         let holds = async || {
             let found = containing(&self.path("tier"), request);
             if found.is_empty() == is_named { Err(format!("{found:?}")) } else { Ok(()) }
@@ -533,6 +533,7 @@ async fn a_standby_does_not_silently_remove_what_it_has_expired_and_the_old_clus
     let mut source = Source::start(1, "1h").await;
     source.attach_standby().await;
     source.restart(|data, settings| roll_back(data, settings) + "[retention]\nage = '2d'\nfree_after = '0s'\n").await;
+    source.world.end_waits(1).await;
     wait_until("the standby drops the bundle", WAIT_TIMEOUT, async || {
         let listed = source.world.get(1, "/api/v1/shards/0/tier").await.text();
         if listed.contains(r#""bundles":[]"#) { Ok(()) } else { Err(listed) }
@@ -651,4 +652,43 @@ async fn an_incomplete_copy_replaces_the_tier_only_once_that_is_lost() {
     source.change_store(&["adopt", &new, "--accept-data-loss"]).await.unwrap();
     run_ok(&["tier", "repair", &new, "--from", &backups, "--node", &node], &[]).await;
     assert_eq!(records_of(&source.world, "api").await, original);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_a_copy_expires_stays_until_its_original_can_notice_even_during_an_erasure() {
+    let mut source = Source::start(1, "0s").await;
+    let (original, objects) = (records_of(&source.world, "api").await, bundles(&source.path("tier")));
+    source.restart(|data, settings| keep_copy(data, settings) + "[retention]\nage = '2d'\n").await;
+    source.world.end_waits(1).await;
+    source.wait_until_attachable("0 records in 0 bundles").await;
+    source.delete_marked().await;
+    let is_held = |request: &DeleteReport| request.waiting.iter().any(|why| why.contains("this cluster is a copy"));
+    source.wait_for_request("the request waits", is_held).await;
+    source.restart(|data, settings| roll_back(data, settings).replace("age = '2d'", "")).await;
+    assert!(bundles(&source.path("tier")) == objects);
+    assert_eq!(records_of(&source.world, "api").await, original);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_adoption_after_a_rollback_counts_the_uploads_that_were_never_described() {
+    let mut source = Source::start(1, "1h").await;
+    source.wait_until_attachable("40 records").await;
+    let (tier, old) = (source.path("tier"), source.path("old"));
+    source
+        .restart(|data, settings| {
+            copy_dir(&tier, &old);
+            keep_copy(data, settings).replace("after = \"1d\"", "after = \"1s\"")
+        })
+        .await;
+    source.wait_until_attachable("80 records").await;
+    source
+        .restart(|data, settings| {
+            let descriptions =
+                |root: &Path| files(root, "").into_iter().filter(|it| it.to_str().unwrap().contains("/descriptions/"));
+            descriptions(&tier).for_each(|file| fs::remove_file(file).unwrap());
+            descriptions(&old).for_each(|file| copy_dir(&file, &tier.join(file.strip_prefix(&old).unwrap())));
+            roll_back(data, settings)
+        })
+        .await;
+    source.assert_refused(&["adopt", &url(&tier)], "up to 40 records").await;
 }

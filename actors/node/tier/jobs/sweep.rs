@@ -54,7 +54,14 @@ impl StorageHandle {
             let store = tier.store().await?;
             ownership.check_encryption(&*store).await?;
             ownership.check_key_ring(&*store, self.shard_dirs(directory)).await?;
-            if claims { ownership.claim(&*store).await } else { ownership.check(&*store).await }
+            if !claims {
+                return ownership.check(&*store).await;
+            }
+            ownership.claim(&*store).await?;
+            if ownership.is_supported() {
+                self.progress.lock().first_claim.get_or_insert_with(Instant::now);
+            }
+            Ok(())
         };
         let deadline = limits::TIER_REQUEST_DEADLINE;
         timeout(deadline, attempt).await.map_err(|_| tier.no_response(deadline))?.map_err(|error| match error {
@@ -127,8 +134,8 @@ pub(super) struct Sweeper {
     listed: Vec<TierEntry>,
     /// When each orphan of unknown origin was first seen.
     unaccounted: BTreeMap<String, Instant>,
-    /// The directories of the dropped bundles that are kept for an original; see [`Sweeper::hold`].
-    held: BTreeSet<String>,
+    /// The bundles that have left the list and are kept for an original; see [`Sweeper::hold`].
+    held: Vec<TierEntry>,
     /// The bundles that were last published.
     described: Option<(Destination, Vec<TierEntry>)>,
 }
@@ -199,12 +206,17 @@ impl Sweeper {
         Ok(())
     }
 
-    /// Returns until when the objects of dropped bundles are kept. Any start may be that of a copy of the cluster, and its own records
-    /// would make a size limit drop bundles that the original still has.
-    fn hold(worker: &Worker) -> Option<Instant> {
-        let context = worker.context();
-        let left = context.removal_delay().checked_sub(context.state.uptime())?;
-        context.config().cluster.retention.bytes.map(|_| Instant::now() + left)
+    /// Returns until when a bundle that has left the list is kept, because any start may be that of a copy of the cluster.
+    ///
+    /// What retention has dropped stays until the original can have noticed. A copy's own records make a size limit drop bundles without
+    /// any change to the settings, so those stay for the whole wait, unless they are in the way of an erasure.
+    fn hold(worker: &Worker, is_expired: bool, is_purging: bool) -> Option<Instant> {
+        let (context, now) = (worker.context(), Instant::now());
+        let (delay, has_size_limit) = (context.removal_delay(), context.config().cluster.retention.bytes.is_some());
+        let noticed = (is_expired && Ownership::of_tier(context).is_supported())
+            .then(|| worker.storage.progress.lock().first_claim.unwrap_or(now) + delay.min(limits::TIER_OWNER_NOTICE));
+        let waited = (has_size_limit && !is_purging).then(|| now + delay.saturating_sub(context.state.uptime()));
+        noticed.max(waited).filter(|until| *until > now)
     }
 
     /// Lists the shard's objects, reports the missing ones, and removes the orphans that are due.
@@ -226,15 +238,15 @@ impl Sweeper {
         let mut audit = tier::audit(&tier, term, objects);
         let missing = report_missing(worker, shard, &audit.incomplete).await?;
 
-        let listed = self.listed.iter().map(TierEntry::dir);
-        let own: BTreeSet<String> = listed.chain(self.held.iter().cloned()).chain(uploads.iter().cloned()).collect();
-        let held_until = Self::hold(worker).filter(|_| !is_purging);
-        let mut held = BTreeSet::new();
-        audit.orphans.retain(|name| {
-            let dir = name.split_once('/').map(|(dir, _)| dir.to_owned());
-            let dir = dir.filter(|dir| held_until.is_some() && own.contains(dir) && !uploads.contains(dir));
-            dir.map(|dir| held.insert(dir)).is_none()
-        });
+        let known = || self.listed.iter().chain(&self.held);
+        let own: BTreeSet<String> = known().map(TierEntry::dir).chain(uploads.iter().cloned()).collect();
+        let orphaned: BTreeSet<&str> = audit.orphans.iter().filter_map(|name| Some(name.split_once('/')?.0)).collect();
+        let held: BTreeMap<String, (TierEntry, Instant)> = known()
+            .map(|entry| (entry.dir(), *entry))
+            .filter(|(dir, _)| orphaned.contains(dir.as_str()) && !uploads.contains(dir))
+            .filter_map(|(dir, it)| Some((dir, (it, Self::hold(worker, it.bundle.span.to < view.first, is_purging)?))))
+            .collect();
+        audit.orphans.retain(|name| name.split_once('/').is_none_or(|(dir, _)| !held.contains_key(dir)));
         let first_seen = |name: &String| self.unaccounted.get(name).copied().unwrap_or_else(Instant::now);
         let orphans = audit.orphans.iter().map(|name| (name.clone(), first_seen(name)));
         let (due, kept): (BTreeMap<_, _>, _) = orphans.partition(|(name, seen)| {
@@ -247,7 +259,7 @@ impl Sweeper {
         worker.storage.progress.lock().tiers.entry(shard).or_default().unaccounted_objects = kept.len() as u64;
 
         self.describe(worker, barrier, &view).await?;
-        worker.own_tier(if due.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
+        worker.own_tier(if due.is_empty() && held.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
         for orphan in due.keys() {
             store.delete(shard, orphan).await?;
         }
@@ -264,9 +276,14 @@ impl Sweeper {
         }
         let interval = if missing == 0 { limits::TIER_SWEEP_INTERVAL } else { limits::TIER_SWEEP_INTERVAL_DAMAGED };
         let sooner = kept.values().map(|seen| *seen + delay).chain((!is_settled).then_some(self.unsettled_until));
-        let sooner = sooner.chain(held_until.filter(|_| !held.is_empty()));
+        let sooner = sooner.chain(held.values().map(|(_, until)| *until));
         self.due_at = sooner.fold(Instant::now() + interval, Instant::min);
-        (self.listed, self.unaccounted, self.held) = (tier, kept, held);
+        (self.listed, self.unaccounted, self.held) = (tier, kept, held.into_values().map(|(entry, _)| entry).collect());
+        if is_purging && !self.held.is_empty() {
+            return Err(JobError::waiting(
+                "expired bundles stay for ten minutes after a start, in case this cluster is a copy",
+            ));
+        }
         Ok(())
     }
 }
