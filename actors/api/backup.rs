@@ -109,6 +109,9 @@ pub struct EndedBackupReport {
     pub counts: BackupCounts,
     /// The error message, if the backup failed.
     pub error: Option<String>,
+    /// The reason why old backups could not be removed afterwards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cleanup_error: Option<String>,
 }
 
 /// The progress counters of a backup.

@@ -69,7 +69,8 @@ pub enum BackupMessage {
     Tick,
     /// Reports the start time of the newest backup in the object store for scheduled backups, in nanoseconds since the Unix epoch.
     NewestLoaded(Result<Option<i64>, BackupStoreError>),
-    Ended(Box<Result<BackupManifest, BackupRunError>>),
+    /// Reports the outcome of a backup, and why old ones could not be removed after it.
+    Ended(Box<Result<BackupManifest, BackupRunError>>, Option<String>),
 }
 
 /// The reason that a backup could not start.
@@ -184,7 +185,7 @@ impl Actor for BackupActor {
             }
             BackupMessage::Tick => self.tick(),
             BackupMessage::NewestLoaded(outcome) => self.on_newest_loaded(outcome),
-            BackupMessage::Ended(outcome) => self.on_ended(*outcome),
+            BackupMessage::Ended(outcome, cleanup_error) => self.on_ended(*outcome, cleanup_error),
         }
         Ok(())
     }
@@ -211,16 +212,19 @@ impl BackupActor {
         let shown = RunningBackupReport { id: id.clone(), url: url.to_string(), counts };
         self.backups.report.send_modify(|report| report.running = Some(shown));
         self.myself.detail("backup", format_args!("{id} to {url}"));
-        let work = AssertUnwindSafe(run_and_expire(context, job.clone(), progress.clone(), keep)).catch_unwind();
-        // A panic ends the backup like any failure, so that it is reported.
-        let panicked = |_| Err(BackupRunError::Interrupted("it panicked; see the server log".to_owned()));
-        let task =
-            self.myself.cast_when(async move { BackupMessage::Ended(Box::new(work.await.unwrap_or_else(panicked))) });
+        let (order, tally) = (job.clone(), progress.clone());
+        let task = self.myself.cast_when(async move {
+            let mut cleanup_error = None;
+            let work = AssertUnwindSafe(run_and_expire(context, order, tally, keep, &mut cleanup_error)).catch_unwind();
+            // A panic ends the backup like any failure, so that it is reported.
+            let panicked = |_| Err(BackupRunError::Interrupted("it panicked; see the server log".to_owned()));
+            BackupMessage::Ended(Box::new(work.await.unwrap_or_else(panicked)), cleanup_error)
+        });
         self.running = Some(RunningBackup { job, progress, task });
         Ok(id)
     }
 
-    fn on_ended(&mut self, outcome: Result<BackupManifest, BackupRunError>) {
+    fn on_ended(&mut self, outcome: Result<BackupManifest, BackupRunError>, cleanup_error: Option<String>) {
         let Some(RunningBackup { job, progress, .. }) = self.running.take() else { return };
         let (counts, id, url) = (progress.total(), job.id.as_str(), &job.url);
         let metrics = self.context().metrics.of::<BackupMetrics>();
@@ -241,6 +245,7 @@ impl BackupActor {
             url: url.to_string(),
             counts,
             error: outcome.as_ref().err().map(ToString::to_string),
+            cleanup_error,
         };
         self.backups.report.send_modify(|report| {
             (report.running, report.last) = (None, Some(end));
@@ -355,6 +360,7 @@ async fn run_and_expire(
     order: BackupJob,
     tally: BackupProgress,
     keep: Option<u64>,
+    cleanup_error: &mut Option<String>,
 ) -> Result<BackupManifest, BackupRunError> {
     let store = locations::open_store(&context, order.url.clone(), true).await?;
     let (cluster, location) = (order.cluster, locations::BackupLocation::new(&order.url, context.env.node));
@@ -370,6 +376,7 @@ async fn run_and_expire(
     let keep = keep.unwrap_or(u64::MAX);
     if let Err(error) = cleanup::expire_old_backups(&store, cluster, keep, now, limits::BACKUP_OBJECTS_PER_PASS).await {
         tracing::warn!(%error, "cannot remove old backups; the next backup will retry");
+        *cleanup_error = Some(error.to_string());
     } else if outcome.as_ref().is_ok_and(|manifest| manifest.deletes.is_some()) {
         let inherited = deletes::forget_inherited(&context, &store).await.map_err(|error| error.to_string());
         if let Err(error) = deletes::save_in(&context, &store).await.and(inherited) {

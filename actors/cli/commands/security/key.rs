@@ -97,6 +97,9 @@ async fn status(key_file: Option<&Path>, urls: &[BackupStoreUrl]) -> Result<Exit
         let keys = Store::open(url.as_str(), StoreOptions::default())?.master_keys().await?;
         if keys.is_empty() {
             say!("{url}: not encrypted")?;
+            eprintln!(
+                "note: {url} has no key ring; an encrypted store looks the same if it is not mounted or has lost `keyring`"
+            );
             // It may be an empty mount point, and the real store may need any key.
             is_known = false;
         }

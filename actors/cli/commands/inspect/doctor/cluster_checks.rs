@@ -197,7 +197,8 @@ fn backups(seen: &Observations) -> Option<Finding> {
     let made = made.unwrap_or_else(|| "no backup is known".to_owned());
     let ended = seen.responding().filter_map(|(_, node)| node.status.backup.last.as_ref());
     // The ID of a backup starts with its start time.
-    let failure = ended.max_by_key(|backup| &backup.id).and_then(|backup| backup.error.as_ref());
+    let last = ended.max_by_key(|backup| &backup.id);
+    let failure = last.and_then(|backup| backup.error.as_ref());
     let scheduler = seen.responding().find(|(_, node)| node.status.backup.schedule.is_some());
     if scheduler.is_none() && failure.is_none() {
         return age.is_none_or(|age| age > UNSCHEDULED_BACKUP_AGE_MAX).then(|| {
@@ -210,6 +211,17 @@ fn backups(seen: &Observations) -> Option<Finding> {
         let every = node.duration_setting("backup", "every").unwrap_or(limits::BACKUP_EVERY);
         age.unwrap_or(node.status.seconds) > 2.0 * every.as_secs_f64()
     });
+    if let Some(error) =
+        last.and_then(|backup| backup.cleanup_error.as_ref()).filter(|_| failure.is_none() && !is_stale)
+    {
+        let problem = Check::Backups.warning(format!("old backups are not removed: {error}"));
+        return Some(
+            problem.fix(
+                "Let the nodes remove objects, and remove a damaged backup with `millpond backup delete`.",
+                SECTION,
+            ),
+        );
+    }
     let problem = failure.map(|error| format!("{made}, and the latest attempt failed: {error}"));
     let problem =
         if is_stale { Check::Backups.error(problem.unwrap_or(made)) } else { Check::Backups.warning(problem?) };

@@ -147,6 +147,10 @@ fn each_fault_gives_one_finding_that_links_to_a_section_of_the_manual() {
                 Some(EndedBackupReport { error: Some("denied".to_owned()), ..EndedBackupReport::default() });
         }),
         ("warning backups", |seen| {
+            node(seen).status.backup.last =
+                Some(EndedBackupReport { cleanup_error: Some("damaged".to_owned()), ..EndedBackupReport::default() });
+        }),
+        ("warning backups", |seen| {
             seen.nodes.values_mut().flatten().for_each(|node| node.status.backup = BackupReport::default());
         }),
         ("error tier", |seen| tier(seen).error = Some("denied".to_owned())),
