@@ -24,8 +24,8 @@ pub mod link;
 pub mod recovery;
 
 pub use millpond_base::{
-    access, class, compaction, deletion, entry, id, label, level, limits, matcher, memory, mutant, random, record,
-    retention, routing, text, time, units, versioned,
+    access, class, compaction, consumer, deletion, entry, id, label, level, limits, matcher, memory, mutant, random,
+    record, retention, routing, text, time, units, versioned,
 };
 pub use millpond_block as block;
 pub use millpond_cluster as cluster;

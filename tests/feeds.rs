@@ -75,13 +75,21 @@ async fn a_feed_has_the_records_of_every_protocol_and_comes_back_from_a_backup()
     let world = start_with_kafka(TestCluster::prepare_single(1), "").await;
     let node = world.url(1);
     world.run(&["feed", "create", "orders", SHOP, "--tenant", "acme", "--node", &node]).await;
+    commit(&mut connect(&world, 1).await, "billing", "early", 0).await;
     let restore = ["restore", "--from", &store, "--to", &node];
     let output = world.run(&restore).await;
     assert!(output.contains("restored 1 feed;") && output.contains("these names: acme/orders"), "{output}");
     let mut consumed = values(&mut connect(&world, 1).await, "errors").await;
     consumed.sort();
     assert_eq!(consumed, ["error by Kafka", "error by Loki"]);
-    assert_eq!(world.run(&["group", "list", "--node", &node]).await, "no consumer groups\n");
+    let mut member = connect(&world, 1).await;
+    let start = member.list_offset("errors", 0, -2).await.unwrap();
+    assert_eq!(member.committed("billing", "errors", 0).await.unwrap(), start, "Sarama skips from below the start");
+    let topics = show(&world, 1, "billing").await.groups.remove(0).topics;
+    assert_eq!(
+        Vec::from_iter(topics.iter().map(|it| (&*it.name, &it.lag))),
+        [("early", &counted(0)), ("errors", &counted(2))]
+    );
 
     world.run(&["feed", "delete", "errors", "--node", &node]).await;
     world.run(&restore).await;

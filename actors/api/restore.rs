@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use millpond_base::access::{TenantLimits, Token, TokenHash};
+use millpond_base::consumer::SavedGroup;
 use serde::{Deserialize, Serialize};
 
 pub const RESTORE_STEPS_PATH: &str = "/api/v1/restore/steps";
@@ -30,6 +31,8 @@ pub enum RestoreStep {
     Resume { since: i64 },
     /// Sets tenant limits. If they include a retention, the response waits until every node has applied it.
     Limits(BTreeMap<String, TenantLimits>),
+    /// Puts consumer groups at the start of the partitions for which they have no offset. It needs cluster version 11.
+    Groups(Vec<SavedGroup>),
     /// Seals every shard, so that later records begin a new segment. It needs cluster version 11.
     Seal,
     /// Reports that all of the backup's records have been restored.
@@ -41,7 +44,7 @@ pub enum RestoreStep {
 /// The response to `POST /api/v1/restore/steps`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RestoreStepReport {
-    /// Maps the name of each token that the cluster did not restore to the reason.
+    /// Maps the name of each token or group that the cluster did not restore to the reason.
     pub refused: BTreeMap<String, String>,
     /// At the end of a restore, what the size limit has dropped or will drop.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -1,4 +1,4 @@
-//! The tokens, tenant limits, rule groups, pipelines and feeds in a backup, stored as the `access` member of its manifest.
+//! The tokens, tenant limits, rule groups, pipelines, feeds and consumer groups in a backup, stored as the `access` member of its manifest.
 //!
 //! ```text
 //! "access": {
@@ -11,6 +11,7 @@
 //!   "rules": [{ "tenant", "namespace", "author", "selector": [matcher, ...], "yaml": the group }, ...], left out if empty
 //!   "pipelines": { TENANT: the TOML text, ... }, left out if empty
 //!   "feeds": { TENANT: { NAME: the query, ... }, ... }, left out if empty
+//!   "groups": [{ "tenant", "name", "selector", "topics" }, ...], left out if empty
 //! }
 //! ```
 
@@ -22,12 +23,14 @@ use super::BackupError;
 use super::manifest::read_body;
 use crate::access::{TenantLimits, Token, TokenHash, TokensAndTenantLimits};
 use crate::cluster::{ClusterState, UndecodableObject, Versioned};
+use crate::consumer::SavedGroup;
+use crate::kafka::groups::GroupOffsets;
 use crate::kafka::topic::Feed;
 use crate::matcher::Matcher;
 use crate::pipelines::StoredPipeline;
 use crate::rules::stored::{OwnedGroup, StoredGroup};
 
-/// The tokens, tenant limits, rule groups, pipelines and feeds of the cluster that was backed up.
+/// The tokens, tenant limits, rule groups, pipelines, feeds and consumer groups of the cluster that was backed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupAccess {
     /// The limits of each tenant that had any.
@@ -42,6 +45,8 @@ pub struct BackupAccess {
     /// The query of each feed, by tenant and name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub feeds: BTreeMap<String, BTreeMap<String, String>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<SavedGroup>,
 }
 
 /// A rule group in a backup. Its alerts are not saved, because they follow from the records.
@@ -98,7 +103,8 @@ impl BackupAccess {
         for Versioned { value: Feed { tenant, name, query, .. }, .. } in cluster.catalogue().all()? {
             feeds.entry(tenant).or_default().insert(name, query);
         }
-        Ok(Self { rules, pipelines, feeds, ..cluster.access().into() })
+        let groups = GroupOffsets::saved(cluster.catalogue())?;
+        Ok(Self { rules, pipelines, feeds, groups, ..cluster.access().into() })
     }
 
     /// Decodes the `access` member of a manifest. Returns `None` if the version that wrote the manifest did not save it.

@@ -16,6 +16,7 @@ use crate::deletion::DeleteRequest;
 use crate::id::ClusterId;
 use crate::kafka::offset_base::OffsetBase;
 use crate::limits::KEY_TTL;
+use crate::routing::ShardRoutingStrategy;
 
 const VERSION: u64 = 2;
 /// Builds that write this version divide a segment into other requests, so neither can resume the other's restore.
@@ -66,6 +67,9 @@ pub struct RestoreProgress {
     /// Whether Kafka messages go to the shard that they were in. Every attempt must route them alike.
     #[serde(default)]
     pub keeps_partitions: bool,
+    /// The target's strategy, which must not change either. The target sets this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub routing: Option<ShardRoutingStrategy>,
 }
 
 /// Its name is the backup's id.

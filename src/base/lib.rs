@@ -21,6 +21,7 @@ macro_rules! mutant {
 pub mod access;
 pub mod class;
 pub mod compaction;
+pub mod consumer;
 pub mod deletion;
 pub mod entry;
 pub mod id;

@@ -19,6 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::access::TenantLimits;
 use crate::backup::{BackupRetention, SavedDelete};
 use crate::cluster::Recovery;
+use crate::consumer::SavedGroup;
 use crate::entry::TierEntry;
 use crate::id::{ClusterId, Offset, RaftIndex, ShardId, Term};
 use crate::kafka::offset_base::OffsetBase;
@@ -52,6 +53,8 @@ pub struct ClusterDescription {
     /// The clusters whose records it has.
     #[serde(default)]
     pub ancestors: BTreeSet<ClusterId>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<SavedGroup>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -166,6 +166,7 @@ fn a_description_keeps_the_query_of_a_purging_request_until_the_shards_are_swept
             former_tiers,
             backup_stores,
             ancestors: [].into(),
+            groups: Vec::new(),
         }
     };
     let selection =

@@ -420,21 +420,27 @@ fn prepare_restored(
         return Err(ProtocolError::OutOfMemory);
     }
     let origin = BatchDedupInfo { key, body: xxh3_64(&key.0.to_le_bytes()), restored: true, may_recur: true };
-    let is_pinned = |stream: &StreamRecords| partition.is_some() && stream.labels.get(TOPIC_LABEL).is_some();
-    let (messages, others): (Vec<_>, _) = streams.into_iter().partition(is_pinned);
-    // Only a hash keeps a topic's messages in one partition, and so in order.
-    let has_messages = others.iter().any(|stream| stream.labels.get(TOPIC_LABEL).is_some());
-    let strategy = if has_messages { ShardRoutingStrategy::Hash } else { rules.strategy };
-    let rules = &ShardSplitOptions { strategy, ..*rules };
+    let are_apart = partition.is_some() || rules.strategy != ShardRoutingStrategy::Hash;
+    let is_message = |stream: &StreamRecords| are_apart && stream.labels.get(TOPIC_LABEL).is_some();
+    let (messages, others): (Vec<_>, _) = streams.into_iter().partition(is_message);
     let mut groups = origin.parts(others, &tenant, rules);
-    if let Some(shard) = partition.filter(|_| !messages.is_empty()) {
-        if shard.0 >= rules.writable_shards {
+    // The other records may have parts for the same shard.
+    let origin = BatchDedupInfo { key: IdempotencyKey(!key.0), ..origin };
+    match partition {
+        _ if messages.is_empty() => {}
+        Some(shard) if shard.0 >= rules.writable_shards => {
             return Err(ProtocolError::Corrupt { encoding: "batch", what: format!("{shard} takes no records") });
         }
-        // The other records may have parts for the same shard.
-        let origin = BatchDedupInfo { key: IdempotencyKey(!key.0), ..origin };
-        let parts = split_for_shard(messages, shard, rules.part_bytes_max, record_cost);
-        groups.push(FamilyParts { origin, family: ShardFamily { first: shard, stride: rules.shards, size: 1 }, parts });
+        Some(shard) => {
+            let parts = split_for_shard(messages, shard, rules.part_bytes_max, record_cost);
+            let family = ShardFamily { first: shard, stride: rules.shards, size: 1 };
+            groups.push(FamilyParts { origin, family, parts });
+        }
+        // Only a hash keeps a topic's messages in one partition, and so in order.
+        None => {
+            let by_hash = ShardSplitOptions { strategy: ShardRoutingStrategy::Hash, ..*rules };
+            groups.extend(origin.parts(messages, &tenant, &by_hash));
+        }
     }
     Ok(SplitIngestRequest::new(
         EncodedIngestRequest::new(reservation, accepted, raw_bytes),

@@ -11,6 +11,7 @@ use millpond_core::cluster::{Catalogue, ClusterCommand, ClusterMember, ClusterSt
 use millpond_core::config::{BackupStoreUrl, Config};
 use millpond_core::entry::{RaftPosition, ShardSnapshot};
 use millpond_core::id::{ClusterId, DataDirId, Offset, RaftIndex, ShardId, Term};
+use millpond_core::kafka::groups::GroupOffsets;
 use millpond_core::kafka::offset_base::OffsetBase;
 use millpond_core::limits;
 use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
@@ -178,6 +179,9 @@ impl AttachPlan {
         changes.extend(old.former_tiers.iter().filter_map(|url| FormerTier::at(url.clone()).record(empty)));
         let stores = old.backup_stores.iter().cloned().flat_map(BackupStoreUrl::try_from);
         changes.extend(stores.map(|url| origin_command(url, self.config.cluster.name.as_str())));
+        for group in &old.groups {
+            changes.extend(GroupOffsets::at_start(group, old.shards, now).fill_in(empty)?);
+        }
         // An earlier attachment of this tier has resumed at the same offset.
         changes
             .extend(OffsetBase::above(old.offset_base.of_message(resumed.0), newest.unwrap_or(now), now).raise(empty)?);

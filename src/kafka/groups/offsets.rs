@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use millpond_base::consumer::SavedGroup;
 use millpond_base::{limits, mutant};
-use millpond_cluster::{Catalogue, CatalogueValue, ClusterCommand, ObjectChange};
+use millpond_cluster::{Catalogue, CatalogueValue, ClusterCommand, ObjectChange, UndecodableObject};
 use serde::{Deserialize, Serialize};
 
 use super::{Effect, GroupId};
@@ -45,6 +46,38 @@ impl GroupId {
 }
 
 impl GroupOffsets {
+    /// Returns the groups that a backup and the tier's description name.
+    pub fn saved(catalogue: &Catalogue) -> Result<Vec<SavedGroup>, UndecodableObject> {
+        let save = |Self { group: GroupId { tenant, name, selector }, topics, .. }| SavedGroup {
+            tenant,
+            name,
+            selector,
+            topics: topics.into_keys().collect(),
+        };
+        Ok(catalogue.all()?.into_iter().map(|group| save(group.value)).collect())
+    }
+
+    /// Returns a group of an earlier cluster at the start of every partition. Without offsets, most clients would skip to the end.
+    pub fn at_start(saved: &SavedGroup, shards: u32, now: i64) -> Self {
+        let SavedGroup { tenant, name, selector, topics } = saved.clone();
+        let start = || (0..).zip((0..shards).map(|_| CommittedOffset(0, String::new()))).collect();
+        let topics = topics.into_iter().map(|topic| (topic, start())).collect();
+        Self { group: GroupId { tenant, name, selector }, used_at: now, topics }
+    }
+
+    /// Returns the command, if any, that stores these offsets for the partitions for which the catalogue has none.
+    pub fn fill_in(&self, catalogue: &Catalogue) -> Result<Option<ClusterCommand>, UndecodableObject> {
+        let name = self.group.object_name();
+        let Some(stored) = catalogue.get::<Self>(&name)? else {
+            return Ok(Some(ClusterCommand::create_object(&name, self)));
+        };
+        let mut new = self.clone();
+        for (topic, partitions) in stored.value.topics.clone() {
+            new.topics.entry(topic).or_default().extend(partitions);
+        }
+        Ok((new.topics != stored.value.topics).then(|| stored.replace(&new)))
+    }
+
     /// Returns an upper bound of the stored size, which does not change as the offsets grow.
     fn weight(&self) -> usize {
         let of_partitions = |partitions: &BTreeMap<i32, CommittedOffset>| {

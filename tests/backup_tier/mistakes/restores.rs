@@ -439,6 +439,7 @@ async fn a_restore_lists_the_last_backup_with_records_of_a_cluster_whose_newest_
     let (mut source, target) = tokio::join!(Source::start(1, "1h"), TestCluster::start(1, ""));
     let ((id, _), store) = (source.back_up(1, "backups").await, url(&source.path("backups")));
     source.restart(|_, settings| settings + "[retention]\nage = '1s'\nfree_after = '0s'\n").await;
+    source.world.end_waits(1).await;
     source.wait_for_local_segments(|names| names.is_empty() && files(&source.path("tier"), ".blocks").is_empty()).await;
     source.back_up(1, "backups").await;
     let refusal = run_failing(&["restore", "--from", &store, "--to", &target.url(1), "--other-retention"], &[]).await;
@@ -459,6 +460,7 @@ async fn an_offset_of_the_old_cluster_stands_for_the_first_record_that_retention
     run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &target.url(1)], &[]).await;
     source.world = target;
     source.restart(|_, settings| settings + "[retention]\nage = '2d'\nfree_after = '0s'\n").await;
+    source.world.end_waits(1).await;
     source.wait_for_local_segments(|names| names.iter().all(|name| !name.starts_with(&"0".repeat(20)))).await;
     let resumed = new.connect().await.fetch("orders", 0, position, Duration::ZERO).await.unwrap().unwrap().messages;
     assert_eq!(resumed.into_iter().map(|message| message.value.unwrap()).collect::<Vec<_>>(), ["a", "b"]);
@@ -517,4 +519,48 @@ async fn a_backup_made_during_an_unfinished_restore_is_restored_only_by_its_name
     let restore = ["restore", "--from", &url(&source.path("other")), "--to", &target.url(1), "--backup", &partial];
     assert!(run_failing(&restore[..5], &[]).await.contains(&format!("unfinished restore of backup {original}")));
     run_ok(&restore, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_is_not_resumed_with_another_routing() {
+    let source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    let mut target = TestCluster::prepare_single(2);
+    target.start_all().await;
+    let (segments, away) = (source.path("backups/segments"), source.path("away"));
+    let restore = ["restore", "--from", &url(&source.path("backups")), "--to", &target.url(1)];
+    fs::rename(&segments, &away).unwrap();
+    run_failing(&restore, &[]).await;
+    fs::rename(&away, &segments).unwrap();
+    for (settings, is_refused) in [("routing = 'random'\n", true), ("", false)] {
+        target.stop_node(1).await;
+        target.cluster.set_cluster_settings(settings).unwrap();
+        target.start_node(1).await;
+        let output = target.command(&restore).await;
+        assert!(output.status.success() != is_refused, "{output:?}");
+        assert_eq!(format!("{output:?}").contains("Set it back"), is_refused, "{output:?}");
+    }
+    assert_eq!(records_of(&target, "api").await, records_of(&source.world, "api").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_consumer_group_starts_at_the_beginning_after_an_attachment() {
+    let dir = tempfile::tempdir().unwrap();
+    let tier = format!("[tier]\nurl = {:?}\nafter = '1s'\n", url(&dir.path().join("tier")));
+    let mut source = Source { world: TestCluster::prepare_shards(1, 1, "[limits]\nhead_age_max = '1s'\n", &tier), dir };
+    let listener = source.world.add_kafka_listener(1);
+    source.world.start_all().await;
+    let mut client = listener.connect().await;
+    client.produce("orders", 0, &batch_of(None, &["a", "b"])).await.unwrap().unwrap();
+    crate::feeds::commit(&mut client, "billing", "orders", 1).await;
+    source.wait_until_attachable("2 records").await;
+    source.wait_for_description("billing", true).await;
+    source.lose_and_attach().await;
+    let committed = wait_until("the coordinator answers", WAIT_TIMEOUT, async || {
+        listener.connect().await.committed("billing", "orders", 0).await.unwrap().map_err(|code| code.to_string())
+    })
+    .await;
+    let resumed =
+        listener.connect().await.fetch("orders", 0, committed, Duration::ZERO).await.unwrap().unwrap().messages;
+    assert_eq!(resumed.into_iter().map(|message| message.value.unwrap()).collect::<Vec<_>>(), ["a", "b"]);
 }

@@ -5,6 +5,8 @@
 //! A restore sets the limits and tokens of any tenant, so it needs an unrestricted admin.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
+use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -17,7 +19,9 @@ use millpond_core::backup::wire::ExtendedRequest;
 use millpond_core::backup::{RestoreHistory, RestoreOrigin, RestoreProgress, SavedDelete, ancestors, is_backup_id};
 use millpond_core::cluster::{ClusterCommand, ClusterState, Versioned};
 use millpond_core::config::BackupStoreUrl;
+use millpond_core::consumer::SavedGroup;
 use millpond_core::id::{ClusterId, ClusterVersion, NodeId, ShardId};
+use millpond_core::kafka::groups::GroupOffsets;
 use millpond_core::limits;
 use tokio::time::timeout;
 
@@ -27,7 +31,7 @@ use crate::http::common::body::read_json_limited;
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
-use crate::metadata::catalogue::{change_catalogue, record_settings, settle_rules};
+use crate::metadata::catalogue::{CatalogueError, change_catalogue, record_settings, settle_rules, update_catalogue};
 use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
 use crate::metadata::routes::cluster::forward_command;
 use crate::status::remote::lagging_nodes;
@@ -52,12 +56,22 @@ async fn history(context: NodeContext, _: Request) -> Result<Response, RequestEr
 }
 
 async fn save_progress(context: NodeContext, request: Request) -> Result<Response, RequestError> {
-    let progress: RestoreProgress = read_json_limited(request, limits::CATALOGUE_OBJECT_BYTES_RAISED_MAX).await?;
+    let mut progress: RestoreProgress = read_json_limited(request, limits::CATALOGUE_OBJECT_BYTES_RAISED_MAX).await?;
     if !is_backup_id(&progress.backup) {
         return Err(RequestError::bad_request("`backup` is not a backup id"));
     }
     let cluster = upgraded_cluster(&context, ClusterVersion::RECOVERY, "records of restores").await?;
     let (name, catalogue) = (progress.backup.clone(), cluster.catalogue());
+    let routing = context.config().cluster.routing;
+    let began_with = catalogue.get::<RestoreProgress>(&name).map_err(unavailable)?.map(|known| known.value);
+    if let Some(old) = began_with.filter(|it| !it.finished).and_then(|it| it.routing).filter(|old| *old != routing) {
+        let why = format!(
+            "this restore began with `routing = \"{}\"`, and would store records twice with another. Set it back until the restore is done",
+            old.name()
+        );
+        return Err(RequestError::new(StatusCode::CONFLICT, why));
+    }
+    progress.routing = Some(routing);
     let stored = Versioned { version: catalogue.version_of::<RestoreProgress>(&name), name, value: progress };
     // Records are spread anew, and senders may add theirs, so only the end shows whether every shard keeps to its share.
     if !stored.value.finished {
@@ -119,6 +133,10 @@ async fn step(context: NodeContext, request: Request) -> Result<Response, Reques
             set_limits(&context, &tenants).await?;
             settle_rules(&context).await?;
             format!("set limits for {}", tenants.into_keys().collect::<Vec<_>>().join(", "))
+        }
+        RestoreStep::Groups(groups) => {
+            add_groups(&context, &groups, &mut report).await?;
+            format!("restored {} consumer groups", groups.len() - report.refused.len())
         }
         RestoreStep::Seal => {
             upgraded_cluster(&context, ClusterVersion::RECOVERY, "seals by a restore").await?;
@@ -199,7 +217,7 @@ fn check_batch(items: usize) -> Result<(), RequestError> {
     if items <= most {
         Ok(())
     } else {
-        Err(RequestError::bad_request(format!("a step may have at most {most} tenants or tokens")))
+        Err(RequestError::bad_request(format!("a step may have at most {most} tenants, tokens or groups")))
     }
 }
 
@@ -223,6 +241,28 @@ async fn add_tokens(
         }
     }
     Ok(added)
+}
+
+async fn add_groups(
+    context: &NodeContext,
+    groups: &[SavedGroup],
+    report: &mut RestoreStepReport,
+) -> Result<(), RequestError> {
+    check_batch(groups.len())?;
+    let cluster = upgraded_cluster(context, ClusterVersion::RECOVERY, "restored consumer groups").await?;
+    for saved in groups {
+        let offsets = GroupOffsets::at_start(saved, cluster.total_shards(), context.now());
+        let decide =
+            |cluster: Arc<ClusterState>| ready(offsets.fill_in(cluster.catalogue()).map_err(CatalogueError::from));
+        match update_catalogue(context, Arc::clone(&cluster), decide).await {
+            Ok(_) => {}
+            Err(CatalogueError::Refused(why)) => {
+                drop(report.refused.insert(format!("{}/{}", saved.tenant, saved.name), why));
+            }
+            Err(error) => return Err(unavailable(error)),
+        }
+    }
+    Ok(())
 }
 
 async fn set_limits(context: &NodeContext, tenants: &BTreeMap<String, TenantLimits>) -> Result<(), RequestError> {

@@ -187,10 +187,18 @@ impl Consumer {
     async fn read_all(&mut self, response: &mut Response) -> bool {
         let (began, count, first) = (Instant::now(), response.cursors.len(), self.turn);
         let (reader, failed) = (&self.reader, |error: QueryError| self.code_of(&error));
+        let (base, port) = (self.base, &self.port);
         let ends = response.cursors.iter_mut().map(|slot| async move {
             let Ok(cursor) = slot else { return };
             match reader.recent_end(cursor.partition.shard, cursor.next).await.map_err(failed) {
                 Ok(end) if end >= cursor.next => cursor.end = Some(end),
+                // Clients answer `OffsetOutOfRange` by skipping to the end, but show this code to their users.
+                Ok(end) if base.is_foreign(cursor.next, end) => {
+                    port.warn(
+                        &"a consumer has an offset of an earlier cluster; start it at the beginning of the partition",
+                    );
+                    *slot = Err(ErrorCode::PolicyViolation);
+                }
                 outcome => *slot = Err(outcome.err().unwrap_or(ErrorCode::OffsetOutOfRange)),
             }
         });

@@ -15,6 +15,7 @@ use millpond_core::kafka::api::produce::{ProduceRequest, write_producer_id};
 use millpond_core::kafka::api::{self, Request, RequestHeader, fetch};
 use millpond_core::kafka::error::{ErrorCode, Refusal};
 use millpond_core::kafka::groups::GroupId;
+use millpond_core::kafka::offset_base::OffsetBase;
 use millpond_core::kafka::topic::{Feed, check_name, tenant_prefix};
 use millpond_core::limits;
 use millpond_core::protocol::kafka::BatchError;
@@ -229,7 +230,18 @@ impl Session {
         if let Err(refusal) = self.authorize(Role::Read, ErrorCode::GroupAuthorizationFailed) {
             return request.refusal(refusal.code);
         }
-        self.port.kafka.coordinate(GroupId::new(&self.principal, &self.tenant, name), request).await
+        let mut response = self.port.kafka.coordinate(GroupId::new(&self.principal, &self.tenant, name), request).await;
+        if let GroupResponse::Offsets(error @ ErrorCode::None, topics) = &mut response {
+            let base = OffsetBase::of(self.port.kafka.context.state.cluster().current().catalogue());
+            let is_renewed = match (self.consumer(), base) {
+                (Ok(consumer), Ok(base)) => offsets::renew(consumer, base, topics).await.is_ok(),
+                _ => false,
+            };
+            if !is_renewed {
+                *error = ErrorCode::CoordinatorNotAvailable;
+            }
+        }
+        response
     }
 }
 

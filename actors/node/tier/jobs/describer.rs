@@ -7,6 +7,7 @@ use millpond_core::backup::{SavedDelete, ancestors};
 use millpond_core::cluster::{ClusterState, UndecodableObject};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::id::{ClusterId, ClusterVersion, RaftIndex, ShardId};
+use millpond_core::kafka::groups::GroupOffsets;
 use millpond_core::kafka::offset_base::OffsetBase;
 use millpond_core::limits;
 use millpond_core::recovery::description::{ClusterDescription, Description, current_name, epoch_prefix};
@@ -107,6 +108,7 @@ impl StorageHandle {
             former_tiers: FormerTier::urls(catalogue)?,
             backup_stores: locations::known_urls(cluster)?.iter().map(ToString::to_string).collect(),
             ancestors: ancestors(catalogue)?,
+            groups: GroupOffsets::saved(catalogue)?,
         })
     }
 

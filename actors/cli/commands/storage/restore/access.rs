@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use millpond_api::restore::{RestoreStep, RestoredToken};
 use millpond_core::access::TenantLimits;
 use millpond_core::backup::{BackupAccess, BackupManifest, BackupToken, TenantLimitsRestorePlan};
+use millpond_core::consumer::SavedGroup;
 use millpond_core::limits;
 
 use super::RestoreTarget;
@@ -80,6 +81,16 @@ pub(super) async fn restore_limits(target: &RestoreTarget, plan: TenantLimitsRes
     }
     if !plan.kept.is_empty() {
         say!("kept this cluster's existing limits for these tenants: {}", names(&plan.kept))?;
+    }
+    Ok(())
+}
+
+pub(super) async fn restore_groups(target: &RestoreTarget, groups: &[SavedGroup]) -> Result<()> {
+    for batch in groups.chunks(limits::RESTORE_ACCESS_BATCH) {
+        let report = target.step(RestoreStep::Groups(batch.to_vec())).await.context("restoring consumer groups")?;
+        for (name, why) in report.context(UNSUPPORTED_VERSION)?.refused {
+            eprintln!("warning: skipped the consumer group {}: {}", names([&name]), why.escape_debug());
+        }
     }
     Ok(())
 }

@@ -36,7 +36,7 @@ pub(super) async fn restore(target: &RestoreTarget, saved: &BTreeMap<String, BTr
         }
     }
     if restored > 0 {
-        say!("restored {}; consumer groups have no offsets in a backup", pluralize(restored, "feeds"))?;
+        say!("restored {}; messages get new offsets", pluralize(restored, "feeds"))?;
     }
     if !kept.is_empty() {
         say!("kept this cluster's own feeds of these names: {}", names(&kept))?;

@@ -62,8 +62,8 @@ backup would become valid again. You can add --tokens in a second run.
 
 Pipelines are restored before any records, and do not apply to them. A tenant that has a pipeline in the target keeps it.
 
-Feeds are restored, but consumer groups are not, because messages get new offsets. They keep their partitions if the number of
-shards is the same. Start consumers with `auto.offset.reset=earliest`, or they skip what they had not read.
+Feeds are restored. Kafka's messages get new offsets, and keep their partitions if the number of shards is the same. The backup's
+consumer groups start again at the beginning of their topics.
 
 Rules are restored after the records, and notify the receivers of the target's cluster file. For a trial restore, pass --no-rules.
 
@@ -136,6 +136,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         retention::await_same(&nodes, &manifest).await?;
     }
     let target = RestoreTarget { client, cluster, backup: manifest.id.clone() };
+    ensure!(
+        saved.as_ref().is_none_or(|saved| saved.groups.is_empty()) || target.history().await?.is_some(),
+        "the backup has consumer groups, which would skip messages in this cluster; first run `millpond upgrade finish`"
+    );
     let mut requests = Requests::read(&store, &manifest, &target).await?;
     requests.check_complete(&store, args.later_deletes).await?;
     let (ids, deletions) = requests.compile(args.later_deletes)?;
@@ -238,6 +242,9 @@ async fn restore_ingest_settings(
     if !saved.feeds.is_empty() && !progress.feeds {
         feeds::restore(target, &saved.feeds).await?;
         progress.feeds = true;
+    }
+    if progress.origin.is_some() && !progress.finished {
+        access::restore_groups(target, &saved.groups).await?;
     }
     Ok(())
 }

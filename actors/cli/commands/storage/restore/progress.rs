@@ -72,6 +72,12 @@ impl RestoreTarget {
         let shards = self.client.json::<Vec<IgnoredAny>>(&Request::get("/api/v1/shards")).await?.len();
         origin.note_later(&newest_of_relatives(store, ClusterId(origin.cluster)).await?);
         let origin = self.history().await?.map(|_| origin);
+        if origin.is_none() {
+            eprintln!(
+                "warning: until `millpond upgrade finish`, Kafka's messages change their partition and their offset, and consumers skip some \
+                 unless they seek to the beginning"
+            );
+        }
         let keeps_partitions = origin.as_ref().is_some_and(|origin| origin.ends.len() == shards);
         if let Some(ends) = origin.as_ref().map(|origin| origin.ends.len()).filter(|_| !keeps_partitions) {
             eprintln!(

@@ -60,7 +60,7 @@ pub(super) async fn restore(
         say!("gave up {} that the store has lost", pluralize(state.progress.lost, "records"))?;
     }
     eprintln!(
-        "note: Kafka's consumer groups have no offsets here; without `auto.offset.reset=earliest`, they skip what they had not read"
+        "note: where `millpond group list` shows no commit, a Kafka consumer group needs `auto.offset.reset=earliest`, or it skips what it had not read"
     );
     Ok(state.progress)
 }
