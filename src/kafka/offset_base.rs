@@ -3,6 +3,7 @@
 //! After a restore or an attachment, a consumer may still hold an offset of an earlier cluster, at which the new one has another record. So
 //! the new cluster's messages get offsets above all of those. A lower one stands for the start of the partition, which repeats messages and skips none.
 
+use millpond_base::id::ShardId;
 use millpond_base::limits::{
     OFFSETS_COUNTED_FROM, OFFSETS_PER_SECOND_MAX, RECOVERY_OFFSET_STEP, RECOVERY_REFERENCE_MAX,
 };
@@ -53,6 +54,42 @@ impl OffsetBase {
 
     pub fn of_record(self, message: u64) -> u64 {
         message.saturating_sub(self.0)
+    }
+}
+
+/// Each shard's end after a restore or an attachment, or `None` during a restore. Consumers go through the records below it again, and
+/// begin with those that expire next. If retention overtakes one there, it continues at the start, because a reset would skip its backlog.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepeatedOffsets(pub Option<Vec<u64>>);
+
+impl CatalogueValue for RepeatedOffsets {
+    const KIND: &'static str = "kafka-repeated-offsets";
+}
+
+impl Default for RepeatedOffsets {
+    fn default() -> Self {
+        Self(Some(Vec::new()))
+    }
+}
+
+impl RepeatedOffsets {
+    const NAME: &str = "ends";
+
+    pub fn of(catalogue: &Catalogue) -> Result<Self, UndecodableObject> {
+        Ok(catalogue.get(Self::NAME)?.map_or_else(Self::default, |ends| ends.value))
+    }
+
+    pub fn store(self, catalogue: &Catalogue) -> ClusterCommand {
+        Versioned {
+            name: Self::NAME.to_owned(),
+            version: catalogue.version_of::<Self>(Self::NAME),
+            value: self.clone(),
+        }
+        .replace(&self)
+    }
+
+    pub fn contains(&self, shard: ShardId, record: u64) -> bool {
+        self.0.as_ref().is_none_or(|ends| ends.get(shard.0 as usize).is_some_and(|end| record < *end))
     }
 }
 

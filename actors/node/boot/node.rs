@@ -88,7 +88,7 @@ impl Node {
             crate::query::service::service(context, &queries),
             crate::metadata::placer::service::service(context),
             crate::security::audit::service::service(context, &audit, &admission),
-            crate::backup::service::service(context, &backups),
+            crate::backup::service::service(context, &backups, &kafka),
             crate::maintenance::service::service(&storage),
             crate::alerts::service::service(&AlertsHandle::new(context, &queries, &admission)),
             crate::kafka::service::service(&kafka),

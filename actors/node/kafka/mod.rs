@@ -29,7 +29,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 
 use self::coordinator::CoordinatorMessage;
 use self::metrics::KafkaMetrics;
-pub use self::remote::{GroupDeletion, GroupFilter, TenantFilter};
+pub use self::remote::{GroupChange, GroupFilter, TenantFilter};
 use crate::context::NodeContext;
 use crate::query::{QueryAdmission, QueryRequest, QueryScope};
 

@@ -1,4 +1,4 @@
-//! What an operator asks of the coordinator, from any node: the members of groups, and the deletion of a group.
+//! What an operator asks of the coordinator, from any node: the members of groups, and the deletion or restore of a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use millpond_core::access::AUDIT_TENANT;
 use millpond_core::id::ShardId;
 use millpond_core::kafka::error::ErrorCode;
-use millpond_core::kafka::groups::{Event, GroupDescription, GroupId};
+use millpond_core::kafka::groups::{Event, GroupDescription, GroupId, GroupOffsets};
 use millpond_core::limits;
 use millpond_core::link::RpcMethod;
 use serde::{Deserialize, Serialize};
@@ -42,10 +42,12 @@ impl GroupFilter {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum GroupDeletion {
-    Deleted,
+pub enum GroupChange {
+    #[serde(rename = "Deleted")]
+    Done,
     HasMembers,
     NotFound,
+    NoRoom,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -66,26 +68,32 @@ impl PeerRequest for DescribeGroups {
     }
 }
 
-/// Removes the offsets of a group without members.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum DeleteGroup {
+pub(super) enum ChangeGroup {
+    /// Removes the offsets of a group without members.
     Delete(GroupId),
+    /// It is sent only from cluster version 11 on.
+    Restore(GroupOffsets),
 }
 
-impl PeerRequest for DeleteGroup {
+impl PeerRequest for ChangeGroup {
     const METHOD: RpcMethod = RpcMethod::Groups;
     const DEADLINE: Duration = limits::METADATA_COMMAND_DEADLINE;
     type Server = KafkaHandle;
-    type Response = Option<GroupDeletion>;
+    type Response = Option<GroupChange>;
 
     async fn respond(self, kafka: &KafkaHandle) -> Result<Self::Response, String> {
-        let Self::Delete(group) = self;
         let outcomes = [
-            (ErrorCode::None, GroupDeletion::Deleted),
-            (ErrorCode::NonEmptyGroup, GroupDeletion::HasMembers),
-            (ErrorCode::GroupIdNotFound, GroupDeletion::NotFound),
+            (ErrorCode::None, GroupChange::Done),
+            (ErrorCode::NonEmptyGroup, GroupChange::HasMembers),
+            (ErrorCode::GroupIdNotFound, GroupChange::NotFound),
+            (ErrorCode::InvalidCommitOffsetSize, GroupChange::NoRoom),
         ];
-        let response = kafka.call(|reply| CoordinatorMessage::Event(Box::new(Event::Delete { group, reply }))).await;
+        let event = |reply| match self {
+            Self::Delete(group) => Event::Delete { group, reply },
+            Self::Restore(offsets) => Event::Restore { offsets, reply },
+        };
+        let response = kafka.call(|reply| CoordinatorMessage::Event(Box::new(event(reply)))).await;
         let code = response.map_or(ErrorCode::NotCoordinator, |response| response.error());
         Ok(outcomes.into_iter().find_map(|(known, outcome)| (known == code).then_some(outcome)))
     }
@@ -98,8 +106,13 @@ impl KafkaHandle {
     }
 
     /// After an error, the group may or may not be deleted.
-    pub async fn request_deletion(&self, group: GroupId) -> Result<GroupDeletion, String> {
-        self.ask(DeleteGroup::Delete(group)).await
+    pub async fn request_deletion(&self, group: GroupId) -> Result<GroupChange, String> {
+        self.ask(ChangeGroup::Delete(group)).await
+    }
+
+    /// Stores offsets for the partitions for which a group has none. Only the coordinator may, because it caches them.
+    pub async fn restore_group(&self, offsets: GroupOffsets) -> Result<GroupChange, String> {
+        self.ask(ChangeGroup::Restore(offsets)).await
     }
 
     /// Asks the coordinator. A node that does not coordinate responds with `None`.

@@ -1,6 +1,6 @@
 //! The service that coordinates Kafka's consumer groups, and has the routes of groups and feeds.
 
-use super::remote::{DeleteGroup, DescribeGroups};
+use super::remote::{ChangeGroup, DescribeGroups};
 use super::{KafkaHandle, SUPERVISOR};
 use crate::peers::call::serve_either;
 use crate::peers::links::RpcMethod;
@@ -11,5 +11,5 @@ pub fn service(kafka: &KafkaHandle) -> NodeService {
     NodeService::new(SUPERVISOR)
         .supervisor(&kafka.context, move || vec![super::coordinator::spec(&for_child)])
         .routes(super::routes::routes(kafka))
-        .peer_method(RpcMethod::Groups, kafka, serve_either::<DescribeGroups, DeleteGroup>)
+        .peer_method(RpcMethod::Groups, kafka, serve_either::<DescribeGroups, ChangeGroup>)
 }

@@ -12,7 +12,7 @@ use millpond_core::config::{BackupStoreUrl, Config};
 use millpond_core::entry::{RaftPosition, ShardSnapshot};
 use millpond_core::id::{ClusterId, DataDirId, Offset, RaftIndex, ShardId, Term};
 use millpond_core::kafka::groups::GroupOffsets;
-use millpond_core::kafka::offset_base::OffsetBase;
+use millpond_core::kafka::offset_base::{OffsetBase, RepeatedOffsets};
 use millpond_core::limits;
 use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
 use millpond_core::recovery::{InheritedDelete, resume_offset};
@@ -179,9 +179,9 @@ impl AttachPlan {
         changes.extend(old.former_tiers.iter().filter_map(|url| FormerTier::at(url.clone()).record(empty)));
         let stores = old.backup_stores.iter().cloned().flat_map(BackupStoreUrl::try_from);
         changes.extend(stores.map(|url| origin_command(url, self.config.cluster.name.as_str())));
-        for group in &old.groups {
-            changes.extend(GroupOffsets::at_start(group, old.shards, now).fill_in(empty)?);
-        }
+        let groups = old.groups.iter().map(|group| GroupOffsets::at_start(group, old.shards, now));
+        changes.extend(groups.map(|offsets| ClusterCommand::create_object(&offsets.group.object_name(), &offsets)));
+        changes.push(RepeatedOffsets(Some(recovery.ends.clone())).store(empty));
         // An earlier attachment of this tier has resumed at the same offset.
         changes
             .extend(OffsetBase::above(old.offset_base.of_message(resumed.0), newest.unwrap_or(now), now).raise(empty)?);

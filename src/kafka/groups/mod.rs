@@ -66,6 +66,11 @@ pub enum Event<R> {
         group: GroupId,
         reply: R,
     },
+    /// Stores these offsets for the partitions for which the group has none. The response is like that to [`Event::Delete`].
+    Restore {
+        offsets: GroupOffsets,
+        reply: R,
+    },
     /// The last [`Effect::Store`] is decided. The catalogue includes it if it was stored, and it can no longer be stored otherwise.
     Stored {
         is_stored: bool,
@@ -119,6 +124,7 @@ impl<R> Coordinator<R> {
                 effects.push(Effect::Respond(reply, GroupResponse::Heartbeat(ErrorCode::NonEmptyGroup)));
             }
             Event::Delete { group, reply } => self.offsets.delete(&group, reply, &mut effects),
+            Event::Restore { offsets, reply } => self.offsets.restore(offsets, reply, &mut effects),
             Event::Stored { is_stored, catalogue } => self.offsets.on_stored(is_stored, catalogue, &mut effects),
             Event::Tick => self.tick(now, &mut effects),
         }

@@ -65,19 +65,6 @@ impl GroupOffsets {
         Self { group: GroupId { tenant, name, selector }, used_at: now, topics }
     }
 
-    /// Returns the command, if any, that stores these offsets for the partitions for which the catalogue has none.
-    pub fn fill_in(&self, catalogue: &Catalogue) -> Result<Option<ClusterCommand>, UndecodableObject> {
-        let name = self.group.object_name();
-        let Some(stored) = catalogue.get::<Self>(&name)? else {
-            return Ok(Some(ClusterCommand::create_object(&name, self)));
-        };
-        let mut new = self.clone();
-        for (topic, partitions) in stored.value.topics.clone() {
-            new.topics.entry(topic).or_default().extend(partitions);
-        }
-        Ok((new.topics != stored.value.topics).then(|| stored.replace(&new)))
-    }
-
     /// Returns an upper bound of the stored size, which does not change as the offsets grow.
     fn weight(&self) -> usize {
         let of_partitions = |partitions: &BTreeMap<i32, CommittedOffset>| {
@@ -246,6 +233,17 @@ impl<R> OffsetStore<R> {
             ErrorCode::None
         };
         self.respond(&name, reply, GroupResponse::Heartbeat(error), effects);
+    }
+
+    pub(super) fn restore(&mut self, mut new: GroupOffsets, reply: R, effects: &mut Vec<Effect<R>>) {
+        let name = new.group.object_name();
+        let outcome = self.latest(&name).and_then(|old| {
+            for (topic, partitions) in old.iter().flat_map(|old| old.topics.clone()) {
+                new.topics.entry(topic).or_default().extend(partitions);
+            }
+            self.replace(&name, old.as_ref(), new)
+        });
+        self.respond(&name, reply, GroupResponse::Heartbeat(outcome.err().unwrap_or_default()), effects);
     }
 
     /// Removes the groups that are out of use, and notes that the others are still in use.

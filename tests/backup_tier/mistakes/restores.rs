@@ -458,12 +458,15 @@ async fn an_offset_of_the_old_cluster_stands_for_the_first_record_that_retention
     let position = old.connect().await.produce("orders", 0, &batch_of(None, &["a", "b"])).await.unwrap().unwrap() + 1;
     source.back_up(1, "backups").await;
     run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &target.url(1)], &[]).await;
+    let overtaken = new.connect().await.list_offset("orders", 0, -2).await.unwrap().unwrap() + 1;
     source.world = target;
     source.restart(|_, settings| settings + "[retention]\nage = '2d'\nfree_after = '0s'\n").await;
     source.world.end_waits(1).await;
     source.wait_for_local_segments(|names| names.iter().all(|name| !name.starts_with(&"0".repeat(20)))).await;
-    let resumed = new.connect().await.fetch("orders", 0, position, Duration::ZERO).await.unwrap().unwrap().messages;
-    assert_eq!(resumed.into_iter().map(|message| message.value.unwrap()).collect::<Vec<_>>(), ["a", "b"]);
+    for position in [position, overtaken] {
+        let resumed = new.connect().await.fetch("orders", 0, position, Duration::ZERO).await.unwrap().unwrap().messages;
+        assert_eq!(resumed.into_iter().map(|message| message.value.unwrap()).collect::<Vec<_>>(), ["a", "b"]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

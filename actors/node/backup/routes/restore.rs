@@ -5,8 +5,6 @@
 //! A restore sets the limits and tokens of any tenant, so it needs an unrestricted admin.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::ready;
-use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -22,6 +20,7 @@ use millpond_core::config::BackupStoreUrl;
 use millpond_core::consumer::SavedGroup;
 use millpond_core::id::{ClusterId, ClusterVersion, NodeId, ShardId};
 use millpond_core::kafka::groups::GroupOffsets;
+use millpond_core::kafka::offset_base::RepeatedOffsets;
 use millpond_core::limits;
 use tokio::time::timeout;
 
@@ -31,15 +30,16 @@ use crate::http::common::body::read_json_limited;
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
-use crate::metadata::catalogue::{CatalogueError, change_catalogue, record_settings, settle_rules, update_catalogue};
+use crate::kafka::{GroupChange, KafkaHandle};
+use crate::metadata::catalogue::{change_catalogue, record_settings, settle_rules};
 use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
 use crate::metadata::routes::cluster::forward_command;
 use crate::status::remote::lagging_nodes;
 use crate::tier::{FormerTier, directory_url};
 
-pub fn routes(context: NodeContext) -> Routes {
+pub fn routes(context: NodeContext, kafka: KafkaHandle) -> Routes {
     Routes::builder(RouteTrafficKind::Admin, context)
-        .post(RESTORE_STEPS_PATH, RequiredAccess::ADMIN, step)
+        .post(RESTORE_STEPS_PATH, RequiredAccess::ADMIN, move |context, request| step(context, kafka.clone(), request))
         .get(RESTORE_PROGRESS_PATH, RequiredAccess::ADMIN, history)
         .post(RESTORE_PROGRESS_PATH, RequiredAccess::ADMIN, save_progress)
         .build()
@@ -115,11 +115,12 @@ async fn inherit(
         locations::expect_backup(context, &store, backup, store.is(&origin.store)).await.map_err(unavailable)?;
         commands.extend(locations::record_origin(context, cluster, store).map_err(unavailable)?);
     }
+    commands.push(RepeatedOffsets(None).store(catalogue));
     commands.extend(origin.offset_base(context.now()).raise(catalogue).map_err(unavailable)?);
     Ok(commands)
 }
 
-async fn step(context: NodeContext, request: Request) -> Result<Response, RequestError> {
+async fn step(context: NodeContext, kafka: KafkaHandle, request: Request) -> Result<Response, RequestError> {
     let RestoreStepRequest { backup, step } = read_json_limited(request, limits::RESTORE_ACCESS_BYTES_MAX).await?;
     if !is_backup_id(&backup) {
         return Err(RequestError::bad_request("`backup` is not a backup id"));
@@ -135,7 +136,7 @@ async fn step(context: NodeContext, request: Request) -> Result<Response, Reques
             format!("set limits for {}", tenants.into_keys().collect::<Vec<_>>().join(", "))
         }
         RestoreStep::Groups(groups) => {
-            add_groups(&context, &groups, &mut report).await?;
+            add_groups(&context, &kafka, &groups, &mut report).await?;
             format!("restored {} consumer groups", groups.len() - report.refused.len())
         }
         RestoreStep::Seal => {
@@ -146,7 +147,9 @@ async fn step(context: NodeContext, request: Request) -> Result<Response, Reques
             "sealed a day of records".to_owned()
         }
         RestoreStep::End { records } => {
-            report.warnings = resume_size_limit(&context, records).await?;
+            if context.state.cluster().version() >= ClusterVersion::RECOVERY {
+                report.warnings = end(&context, records).await?;
+            }
             format!("stored all {records} records")
         }
         RestoreStep::Tokens(tokens) => {
@@ -172,21 +175,22 @@ async fn check_keys(context: &NodeContext, since: i64) -> Result<(), RequestErro
     Ok(())
 }
 
-/// Ends the wait of `retention.bytes` if it would drop nothing; otherwise it waits like a stricter limit. Returns the warnings.
-async fn resume_size_limit(context: &NodeContext, restored: u64) -> Result<Vec<String>, RequestError> {
-    let is_supported = context.state.cluster().version() >= ClusterVersion::RECOVERY;
-    let Some(limit) = context.strictest_retention().bytes.filter(|_| is_supported) else { return Ok(Vec::new()) };
+/// Records how far consumers repeat messages. Ends the wait of `retention.bytes` if it would drop nothing; otherwise it waits like a
+/// stricter limit. Returns the warnings.
+async fn end(context: &NodeContext, restored: u64) -> Result<Vec<String>, RequestError> {
     let (initial, mut families) = (context.state.shards().initial_count(), BTreeMap::<_, u64>::new());
-    let (mut dropped, mut stored, mut warnings) = (0, 0, Vec::new());
+    let (mut dropped, mut ends, mut warnings) = (0, Vec::new(), Vec::new());
     for shard in (0..context.state.shards().count()).map(ShardId) {
         let size = peer::ask_leader::<(u64, u64, u64)>(context, shard, ExtendedRequest::Size);
         let (bytes, first, next) = size.await.map_err(unavailable)?;
         *families.entry(shard.0 % initial).or_default() += bytes;
         dropped += first;
-        stored += next;
+        ends.push(next);
     }
+    let (stored, cluster) = (ends.iter().sum::<u64>(), context.current_cluster().await.map_err(unavailable)?);
+    change_catalogue(context, RepeatedOffsets(Some(ends)).store(cluster.catalogue())).await.map_err(unavailable)?;
+    let Some(limit) = context.strictest_retention().bytes else { return Ok(warnings) };
     let needed = families.into_values().max().unwrap_or(0).saturating_mul(initial.into());
-    context.current_cluster().await.map_err(unavailable)?;
     record_settings(context, |settings| settings.size_limit_change(needed > limit.0)).await.map_err(unavailable)?;
     if dropped > 0 {
         warnings.push(format!(
@@ -245,6 +249,7 @@ async fn add_tokens(
 
 async fn add_groups(
     context: &NodeContext,
+    kafka: &KafkaHandle,
     groups: &[SavedGroup],
     report: &mut RestoreStepReport,
 ) -> Result<(), RequestError> {
@@ -252,14 +257,9 @@ async fn add_groups(
     let cluster = upgraded_cluster(context, ClusterVersion::RECOVERY, "restored consumer groups").await?;
     for saved in groups {
         let offsets = GroupOffsets::at_start(saved, cluster.total_shards(), context.now());
-        let decide =
-            |cluster: Arc<ClusterState>| ready(offsets.fill_in(cluster.catalogue()).map_err(CatalogueError::from));
-        match update_catalogue(context, Arc::clone(&cluster), decide).await {
-            Ok(_) => {}
-            Err(CatalogueError::Refused(why)) => {
-                drop(report.refused.insert(format!("{}/{}", saved.tenant, saved.name), why));
-            }
-            Err(error) => return Err(unavailable(error)),
+        if kafka.restore_group(offsets).await.map_err(unavailable)? == GroupChange::NoRoom {
+            let why = "its offsets exceed the limits, so start it with `auto.offset.reset=earliest`";
+            report.refused.insert(format!("{}/{}", saved.tenant, saved.name), why.to_owned());
         }
     }
     Ok(())

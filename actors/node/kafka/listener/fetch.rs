@@ -14,7 +14,7 @@ use millpond_core::cluster::Catalogue;
 use millpond_core::id::ShardId;
 use millpond_core::kafka::api::fetch::{FetchPosition, FetchRequest, Fetched};
 use millpond_core::kafka::error::ErrorCode;
-use millpond_core::kafka::offset_base::OffsetBase;
+use millpond_core::kafka::offset_base::{OffsetBase, RepeatedOffsets};
 use millpond_core::kafka::page::{self, Page, PageLimit};
 use millpond_core::kafka::topic::Topic;
 use millpond_core::kafka::wire::{Topics, map_topics};
@@ -44,6 +44,7 @@ pub(super) struct Consumer {
     ahead: ReadAhead,
     /// The base of the offsets in `ahead`, and of the current request.
     pub(super) base: OffsetBase,
+    repeated: RepeatedOffsets,
 }
 
 /// One partition of a request.
@@ -53,8 +54,8 @@ struct Cursor {
     sent_through: u64,
     /// The next offset to read. No record between the two matches.
     next: u64,
-    /// Whether the consumer has an offset of an earlier cluster, which stands for the first retained record.
-    is_from_earlier_cluster: bool,
+    /// See [`Consumer::is_repeating`].
+    is_repeating: bool,
     /// `None` until the shard was asked.
     end: Option<u64>,
     room: usize,
@@ -89,8 +90,8 @@ fn within(bytes: usize, pages: impl Iterator<Item = Page>) -> Vec<Page> {
 impl Consumer {
     pub(super) fn new(port: KafkaPort, principal: &Principal, tenant: Arc<str>) -> Self {
         let reader = port.kafka.queries.consumer(scope(principal, &tenant));
-        let (ahead, base) = Default::default();
-        Self { port, tenant, reader, message_bytes: MESSAGE_BYTES_GUESS, turn: 0, ahead, base }
+        let (ahead, base, repeated) = Default::default();
+        Self { port, tenant, reader, message_bytes: MESSAGE_BYTES_GUESS, turn: 0, ahead, base, repeated }
     }
 
     /// Returns the feeds. A node that had missed one would serve it as an empty topic, and move its consumers past their records.
@@ -102,6 +103,7 @@ impl Consumer {
         let catalogue = state.freshness().is_fresh().then(|| state.cluster().current().catalogue().clone());
         let catalogue = catalogue.ok_or(ErrorCode::NotLeaderOrFollower)?;
         let base = OffsetBase::of(&catalogue).map_err(|_| ErrorCode::KafkaStorageError)?;
+        self.repeated = RepeatedOffsets::of(&catalogue).map_err(|_| ErrorCode::KafkaStorageError)?;
         if base != self.base {
             (self.base, self.ahead) = (base, ReadAhead::default());
         }
@@ -111,6 +113,11 @@ impl Consumer {
     pub(super) fn topic(&self, catalogue: &Result<Catalogue, ErrorCode>, name: &str) -> Result<Arc<Topic>, ErrorCode> {
         let topic = Topic::resolve(catalogue.as_ref().map_err(|error| *error)?, &self.tenant, name);
         topic.map(Arc::new).inspect_err(|refusal| self.port.warn(refusal)).map_err(|refusal| refusal.code)
+    }
+
+    /// Returns true if an offset is that of an earlier cluster or of one of its records, so that it stands for at least the start.
+    pub(super) fn is_repeating(&self, shard: ShardId, offset: u64) -> bool {
+        offset < self.base.0 || self.repeated.contains(shard, self.base.of_record(offset))
     }
 
     pub(super) fn shard(&self, partition: i32) -> Result<ShardId, ErrorCode> {
@@ -176,7 +183,7 @@ impl Consumer {
             partition: Partition { name: Arc::clone(name), topic, shard },
             sent_through: next,
             next,
-            is_from_earlier_cluster: offset < self.base.0,
+            is_repeating: self.is_repeating(shard, offset),
             end: None,
             room: position.bytes_max,
             batches: Vec::new(),
@@ -218,7 +225,7 @@ impl Consumer {
                 let limit = PageLimit { bytes: room.min(cursor.room), is_first: response.bytes == 0 };
                 let mut read = self.read(cursor, limit).await;
                 while let Err(QueryError::Removed { first, .. }) = read
-                    && cursor.is_from_earlier_cluster
+                    && cursor.is_repeating
                     && cursor.next < first
                 {
                     (cursor.next, cursor.end) = (first, cursor.end.max(Some(first)));

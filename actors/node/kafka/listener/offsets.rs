@@ -8,7 +8,6 @@ use millpond_core::id::ShardId;
 use millpond_core::kafka::api::fetch::{FoundOffset, LookupTarget, OffsetLookup};
 use millpond_core::kafka::api::groups::CommittedOffset;
 use millpond_core::kafka::error::ErrorCode;
-use millpond_core::kafka::offset_base::OffsetBase;
 use millpond_core::kafka::topic::Topic;
 use millpond_core::kafka::wire::{Topics, map_topics};
 use millpond_core::limits;
@@ -39,25 +38,24 @@ pub(super) async fn list(
     map_topics(lookups, |_, lookup| (lookup.partition, found.next().expect("each lookup has an answer")))
 }
 
-/// Replaces the committed offsets of an earlier cluster with the start of their partition. Some clients compare the two themselves, and skip
-/// to the end without a fetch.
+/// Raises the committed offsets that stand for the start of their partition to it. Some clients compare the two themselves, and skip to
+/// the end without a fetch.
 pub(super) async fn renew(
-    consumer: &Consumer,
-    base: OffsetBase,
+    consumer: &mut Consumer,
     topics: &mut Topics<(i32, Option<CommittedOffset>)>,
 ) -> Result<(), ErrorCode> {
+    consumer.catalogue().await?;
     let mut starts = BTreeMap::new();
     for (partition, committed) in topics.iter_mut().flat_map(|(_, partitions)| partitions) {
-        let is_old = |it: &&mut CommittedOffset| u64::try_from(it.0).is_ok_and(|offset| offset < base.0);
-        let (Some(committed), Ok(shard)) = (committed.as_mut().filter(is_old), consumer.shard(*partition)) else {
-            continue;
-        };
-        let start = match starts.get(&shard) {
-            Some(start) => *start,
-            None => consumer.reader.start(shard).await.map_err(|error| consumer.code_of(&error))?,
-        };
-        starts.insert(shard, start);
-        committed.0 = base.of_message(start).cast_signed();
+        let (Some(CommittedOffset(offset, _)), Ok(shard)) = (committed, consumer.shard(*partition)) else { continue };
+        if u64::try_from(*offset).is_ok_and(|offset| consumer.is_repeating(shard, offset)) {
+            let start = match starts.get(&shard) {
+                Some(start) => *start,
+                None => consumer.reader.start(shard).await.map_err(|error| consumer.code_of(&error))?,
+            };
+            starts.insert(shard, start);
+            *offset = consumer.base.of_message(start).cast_signed().max(*offset);
+        }
     }
     Ok(())
 }

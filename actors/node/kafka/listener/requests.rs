@@ -15,7 +15,6 @@ use millpond_core::kafka::api::produce::{ProduceRequest, write_producer_id};
 use millpond_core::kafka::api::{self, Request, RequestHeader, fetch};
 use millpond_core::kafka::error::{ErrorCode, Refusal};
 use millpond_core::kafka::groups::GroupId;
-use millpond_core::kafka::offset_base::OffsetBase;
 use millpond_core::kafka::topic::{Feed, check_name, tenant_prefix};
 use millpond_core::limits;
 use millpond_core::protocol::kafka::BatchError;
@@ -231,15 +230,11 @@ impl Session {
             return request.refusal(refusal.code);
         }
         let mut response = self.port.kafka.coordinate(GroupId::new(&self.principal, &self.tenant, name), request).await;
-        if let GroupResponse::Offsets(error @ ErrorCode::None, topics) = &mut response {
-            let base = OffsetBase::of(self.port.kafka.context.state.cluster().current().catalogue());
-            let is_renewed = match (self.consumer(), base) {
-                (Ok(consumer), Ok(base)) => offsets::renew(consumer, base, topics).await.is_ok(),
-                _ => false,
-            };
-            if !is_renewed {
-                *error = ErrorCode::CoordinatorNotAvailable;
-            }
+        if let GroupResponse::Offsets(error @ ErrorCode::None, topics) = &mut response
+            && let Ok(consumer) = self.consumer()
+            && offsets::renew(consumer, topics).await.is_err()
+        {
+            *error = ErrorCode::CoordinatorNotAvailable;
         }
         response
     }

@@ -12,7 +12,7 @@ use crate::http::auth::caller_identity;
 use crate::http::common::params::RequestParams;
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
-use crate::kafka::{GroupDeletion, GroupFilter, KafkaHandle, scope};
+use crate::kafka::{GroupChange, GroupFilter, KafkaHandle, scope};
 use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
 use crate::query::QueryScope;
 
@@ -61,15 +61,15 @@ pub(super) async fn delete(kafka: KafkaHandle, request: Request) -> Result<Respo
     let described = format!("consumer group {name:?} {with}");
     let group = GroupId { tenant: tenant.clone(), name: name.clone(), selector: selector.clone() };
     match kafka.request_deletion(group).await.map_err(|why| unavailable(format!("{why}; try again")))? {
-        GroupDeletion::Deleted => {
+        GroupChange::Done => {
             let detail = format!("delete the {described} of tenant {tenant}");
             Ok(audited(&DeletedGroup { tenant, name, selector }, detail))
         }
-        GroupDeletion::HasMembers => {
+        GroupChange::HasMembers => {
             let why = format!("the group {name:?} has members; stop its consumers, and wait until they have left");
             Err(RequestError::new(StatusCode::CONFLICT, why))
         }
-        GroupDeletion::NotFound => {
+        GroupChange::NotFound | GroupChange::NoRoom => {
             Err(RequestError::new(StatusCode::NOT_FOUND, format!("the tenant {tenant} has no {described}")))
         }
     }

@@ -147,7 +147,7 @@ impl Tierer {
             let mut progress = worker.storage.progress.lock();
             match outcome {
                 Ok(true) => progress.replica(shard).swept = purging,
-                Err(_) if is_purging => progress.replica(shard).waiting.clone_from(&led.sweep_error),
+                Err(error) if is_purging => progress.replica(shard).waiting = Some(error.to_string()),
                 Ok(false) | Err(_) => {}
             }
         }
