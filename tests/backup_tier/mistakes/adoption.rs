@@ -661,6 +661,7 @@ async fn what_a_copy_expires_stays_until_its_original_can_notice_even_during_an_
     source.restart(|data, settings| keep_copy(data, settings) + "[retention]\nage = '2d'\n").await;
     source.world.end_waits(1).await;
     source.wait_until_attachable("0 records in 0 bundles").await;
+    source.restart(|_, settings| settings).await;
     source.delete_marked().await;
     let is_held = |request: &DeleteReport| request.waiting.iter().any(|why| why.contains("this cluster is a copy"));
     source.wait_for_request("the request waits", is_held).await;
@@ -691,4 +692,26 @@ async fn an_adoption_after_a_rollback_counts_the_uploads_that_were_never_describ
         })
         .await;
     source.assert_refused(&["adopt", &url(&tier)], "up to 40 records").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bundle_that_a_copy_empties_behind_recent_records_stays_for_its_original() {
+    let mut source = Source::start(1, "1h").await;
+    source.restart(|_, settings| settings.replace("after = \"1d\"", "after = \"1s\"")).await;
+    source.wait_until_attachable("80 records").await;
+    source.store(20).await;
+    source.wait_until_attachable("120 records").await;
+    let (original, objects) = (records_of(&source.world, "api").await, bundles(&source.path("tier")));
+    let descriptions =
+        files(&source.path("tier"), "").into_iter().filter(|it| it.to_str().unwrap().contains("/descriptions/0/"));
+    let descriptions: Vec<_> = descriptions.collect();
+    source.restart(|data, settings| keep_copy(data, settings) + "[retention]\nage = '10d'\n").await;
+    source.world.end_waits(1).await;
+    wait_until("a sweep has described the emptied bundle", WAIT_TIMEOUT, async || {
+        descriptions.iter().find(|old| old.exists()).map_or(Ok(()), |old| Err(old.display().to_string()))
+    })
+    .await;
+    source.restart(|data, settings| roll_back(data, settings).replace("age = '10d'", "")).await;
+    assert!(objects.keys().all(|object| object.exists()));
+    assert_eq!(records_of(&source.world, "api").await, original);
 }

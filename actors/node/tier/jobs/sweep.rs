@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_core::cluster::NotOwned;
-use millpond_core::entry::{RaftPosition, TierEntry};
+use millpond_core::entry::{RaftPosition, TierEntry, segment_offsets};
 use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
 use millpond_core::query::ShardView;
@@ -134,8 +134,8 @@ pub(super) struct Sweeper {
     listed: Vec<TierEntry>,
     /// When each orphan of unknown origin was first seen.
     unaccounted: BTreeMap<String, Instant>,
-    /// The bundles that have left the list and are kept for an original; see [`Sweeper::hold`].
-    held: Vec<TierEntry>,
+    /// The directories that are kept for an original, and whether retention may have caused that; see [`Sweeper::hold`].
+    held: BTreeMap<String, bool>,
     /// The bundles that were last published.
     described: Option<(Destination, Vec<TierEntry>)>,
 }
@@ -208,15 +208,40 @@ impl Sweeper {
 
     /// Returns until when a bundle that has left the list is kept, because any start may be that of a copy of the cluster.
     ///
-    /// What retention has dropped stays until the original can have noticed. A copy's own records make a size limit drop bundles without
-    /// any change to the settings, so those stay for the whole wait, unless they are in the way of an erasure.
+    /// It stays until the original can have noticed. A copy's own records make a size limit drop bundles without any change to the
+    /// settings, so with one it stays for the whole wait. An erasure waits only for the notice, and only if the bundle `is_expired`.
     fn hold(worker: &Worker, is_expired: bool, is_purging: bool) -> Option<Instant> {
         let (context, now) = (worker.context(), Instant::now());
         let (delay, has_size_limit) = (context.removal_delay(), context.config().cluster.retention.bytes.is_some());
-        let noticed = (is_expired && Ownership::of_tier(context).is_supported())
+        let noticed = ((is_expired || !is_purging) && Ownership::of_tier(context).is_supported())
             .then(|| worker.storage.progress.lock().first_claim.unwrap_or(now) + delay.min(limits::TIER_OWNER_NOTICE));
         let waited = (has_size_limit && !is_purging).then(|| now + delay.saturating_sub(context.state.uptime()));
         noticed.max(waited).filter(|until| *until > now)
+    }
+
+    /// Returns the directories of the orphans that were listed once, and whether retention may have removed each from the list.
+    fn formerly_listed(
+        &self,
+        worker: &Worker,
+        view: &ShardView,
+        orphans: &[String],
+        is_purging: bool,
+    ) -> BTreeMap<String, bool> {
+        let context = worker.context();
+        let (settings, deletes) = (&context.config().cluster.retention, context.state.deletes().active());
+        let has_request = is_purging || deletes.is_ok_and(|deletes| !deletes.erasing.is_empty());
+        let is_freed = (settings.age.is_some() || settings.free) && !has_request;
+        let known: BTreeMap<_, _> =
+            self.listed.iter().map(|it| (it.dir(), is_freed)).chain(self.held.clone()).collect();
+        let mut found = BTreeMap::new();
+        for (dir, file) in orphans.iter().filter_map(|name| name.split_once('/')) {
+            // A new leader knows nothing of what the last one has held.
+            let is_dropped = segment_offsets(file).is_some_and(|(_, to)| to < view.first);
+            if let Some(is_freed) = known.get(dir).or((is_dropped && is_purging).then_some(&true)) {
+                *found.entry(dir.to_owned()).or_default() |= *is_freed || is_dropped;
+            }
+        }
+        found
     }
 
     /// Lists the shard's objects, reports the missing ones, and removes the orphans that are due.
@@ -238,14 +263,10 @@ impl Sweeper {
         let mut audit = tier::audit(&tier, term, objects);
         let missing = report_missing(worker, shard, &audit.incomplete).await?;
 
-        let known = || self.listed.iter().chain(&self.held);
-        let own: BTreeSet<String> = known().map(TierEntry::dir).chain(uploads.iter().cloned()).collect();
-        let orphaned: BTreeSet<&str> = audit.orphans.iter().filter_map(|name| Some(name.split_once('/')?.0)).collect();
-        let held: BTreeMap<String, (TierEntry, Instant)> = known()
-            .map(|entry| (entry.dir(), *entry))
-            .filter(|(dir, _)| orphaned.contains(dir.as_str()) && !uploads.contains(dir))
-            .filter_map(|(dir, it)| Some((dir, (it, Self::hold(worker, it.bundle.span.to < view.first, is_purging)?))))
-            .collect();
+        let listed = self.listed.iter().map(TierEntry::dir);
+        let own: BTreeSet<String> = listed.chain(self.held.keys().cloned()).chain(uploads.iter().cloned()).collect();
+        let mut held = self.formerly_listed(worker, &view, &audit.orphans, is_purging);
+        held.retain(|dir, is_expired| !uploads.contains(dir) && Self::hold(worker, *is_expired, is_purging).is_some());
         audit.orphans.retain(|name| name.split_once('/').is_none_or(|(dir, _)| !held.contains_key(dir)));
         let first_seen = |name: &String| self.unaccounted.get(name).copied().unwrap_or_else(Instant::now);
         let orphans = audit.orphans.iter().map(|name| (name.clone(), first_seen(name)));
@@ -276,9 +297,10 @@ impl Sweeper {
         }
         let interval = if missing == 0 { limits::TIER_SWEEP_INTERVAL } else { limits::TIER_SWEEP_INTERVAL_DAMAGED };
         let sooner = kept.values().map(|seen| *seen + delay).chain((!is_settled).then_some(self.unsettled_until));
-        let sooner = sooner.chain(held.values().map(|(_, until)| *until));
+        let sooner =
+            sooner.chain((!held.is_empty()).then(|| Self::hold(worker, true, false).unwrap_or_else(Instant::now)));
         self.due_at = sooner.fold(Instant::now() + interval, Instant::min);
-        (self.listed, self.unaccounted, self.held) = (tier, kept, held.into_values().map(|(entry, _)| entry).collect());
+        (self.listed, self.unaccounted, self.held) = (tier, kept, held);
         if is_purging && !self.held.is_empty() {
             return Err(JobError::waiting(
                 "expired bundles stay for ten minutes after a start, in case this cluster is a copy",
