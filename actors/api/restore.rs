@@ -1,6 +1,6 @@
 //! `POST /api/v1/restore/steps`: the steps of a restore other than storing records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_base::access::{TenantLimits, Token, TokenHash};
 use millpond_base::consumer::SavedGroup;
@@ -18,6 +18,9 @@ pub struct RestoreStepRequest {
     /// The id of the backup.
     pub backup: String,
     pub step: RestoreStep,
+    /// The fingerprints of the retention rules and tenant limits whose wait the restore ends. `None` means all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settled_rules: Option<BTreeSet<u64>>,
 }
 
 /// One step of a restore.

@@ -12,10 +12,11 @@
 //!   "pipelines": { TENANT: the TOML text, ... }, left out if empty
 //!   "feeds": { TENANT: { NAME: the query, ... }, ... }, left out if empty
 //!   "groups": [{ "tenant", "name", "selector", "topics" }, ...], left out if empty
+//!   "settled_rules": [fingerprint, ...], from cluster version 11 on
 //! }
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +48,9 @@ pub struct BackupAccess {
     pub feeds: BTreeMap<String, BTreeMap<String, String>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<SavedGroup>,
+    /// The fingerprints of the retention rules and tenant limits that no longer waited. `None` below cluster version 11, where none waits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settled_rules: Option<BTreeSet<u64>>,
 }
 
 /// A rule group in a backup. Its alerts are not saved, because they follow from the records.

@@ -59,7 +59,7 @@ pub struct AcceptedRetention {
     #[serde(default)]
     pub clock: Option<WatchedClock>,
     #[serde(default)]
-    pub delay: Option<AcceptedDelay>,
+    pub delay: AcceptedDelay,
 }
 
 /// The length of the wait. A shorter one may come with the mistake, as in the settings of another cluster, so it waits too.
@@ -68,6 +68,12 @@ pub struct AcceptedDelay {
     pub in_force: Duration,
     /// Another length, and when it takes over, in nanoseconds since the Unix epoch.
     pub pending: Option<(Duration, i64)>,
+}
+
+impl Default for AcceptedDelay {
+    fn default() -> Self {
+        Self::at_once(limits::RETENTION_FREE_AFTER)
+    }
 }
 
 impl AcceptedDelay {
@@ -132,7 +138,7 @@ impl AcceptedRetention {
     pub const NAME: &str = "limits";
 
     pub fn at_once(in_force: RetentionLimits) -> Self {
-        Self { in_force, pending: None, clock: None, delay: None }
+        Self { in_force, pending: None, clock: None, delay: AcceptedDelay::default() }
     }
 
     /// Returns the time by which data may be removed for good: `now` without the jumps that still wait.

@@ -58,7 +58,7 @@ impl NodeContext {
     }
 
     fn accepted_delay(&self) -> Option<AcceptedDelay> {
-        self.state.time().accepted_retention()?.delay
+        Some(self.state.time().accepted_retention()?.delay)
     }
 
     /// Returns for how long a removal that may be a mistake is put off. A shorter wait than the default may be the mistake itself, so it
@@ -125,17 +125,18 @@ impl NodeContext {
     /// Returns this node's limits without those that are still waiting.
     pub(crate) fn settled_limits(&self) -> RetentionLimits {
         let wanted = self.config().cluster.retention.limits();
-        // Until the upgrade is finished, they wait after every start, and a backup must name them as it did in the older build.
-        let may_wait =
-            wanted != RetentionLimits::default() && self.state.cluster().version() >= ClusterVersion::RECOVERY;
-        let accepted = may_wait.then(|| self.state.time().accepted_retention()).flatten();
+        let accepted = (wanted != RetentionLimits::default()).then(|| self.state.time().accepted_retention()).flatten();
         accepted.map_or(wanted, |accepted| accepted.in_force.loosest(wanted))
     }
 
     /// Returns this node's settings with [`Self::settled_limits`]. A cluster that attaches the tier applies these at once.
     pub fn settled_retention(&self) -> RetentionSettings {
-        let (settings, RetentionLimits { age, bytes }) =
-            (self.config().cluster.retention.clone(), self.settled_limits());
+        let settings = self.config().cluster.retention.clone();
+        // Until the upgrade is finished, they wait after every start, and a backup must name them as it did in the older build.
+        if self.state.cluster().version() < ClusterVersion::RECOVERY {
+            return settings;
+        }
+        let RetentionLimits { age, bytes } = self.settled_limits();
         RetentionSettings { age: age.map(ConfigDuration), bytes: bytes.map(ByteSize), ..settings }
     }
 
@@ -302,7 +303,8 @@ mod tests {
             (retention.age, retention.free_after) = (Some(ConfigDuration(short)), Some(ConfigDuration(short)));
         });
         let mut cluster = formed_cluster(&[NodeId(1), NodeId(2)]);
-        let record = ClusterCommand::create_object(AcceptedRetention::NAME, &AcceptedRetention::at_once(limits));
+        let accepted = AcceptedRetention { delay: AcceptedDelay::at_once(short), ..AcceptedRetention::at_once(limits) };
+        let record = ClusterCommand::create_object(AcceptedRetention::NAME, &accepted);
         cluster.apply(RaftIndex(2), &ClusterCommand::RaiseLevel { level: ClusterVersion::TIERING }.encode()).unwrap();
         cluster.apply(RaftIndex(3), &record.encode()).unwrap();
         context.state.cluster().publish(Arc::new(cluster));

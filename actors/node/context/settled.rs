@@ -36,6 +36,8 @@ pub(crate) enum Recorder {
     Operator,
 }
 
+pub(crate) type RuleFilter<'a> = &'a (dyn Fn(&RetentionRule) -> bool + Sync);
+
 /// The record of a rule that frees, of a rule that hides, or of the backup schedule. Its name changes with the setting.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct RuleRecord {
@@ -202,18 +204,22 @@ impl Settings<'_> {
                 || self.context.state.time().accepted_retention().is_none_or(|it| it.clock.is_some()));
         let own = self.context.own_delay();
         let watched = |next: AcceptedRetention| {
-            let delay = match (recorder, next.delay) {
-                (Recorder::Follower, delay) => delay,
-                (Recorder::Leader, Some(last)) => Some(last.advance(own, next.removal_time(self.context.now()))),
-                (Recorder::Leader | Recorder::Operator, _) => Some(AcceptedDelay::at_once(own)),
+            let delay = match recorder {
+                Recorder::Follower => next.delay,
+                Recorder::Leader => next.delay.advance(own, next.removal_time(self.context.now())),
+                Recorder::Operator => AcceptedDelay::at_once(own),
             };
             AcceptedRetention { clock: next.clock.filter(|_| is_watched), delay, ..next }
         };
         let (wanted, now, delay) = (self.config.cluster.retention.limits(), self.context.now(), self.delay);
         let Some(recorded) = self.cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME)? else {
             // The limits of the older build are unknown, and the file may have been edited for the upgrade.
-            let in_force = if is_upgraded { wanted } else { RetentionLimits::default() };
-            let first = watched(AcceptedRetention::at_once(in_force).advance(wanted, now, delay));
+            let first = if is_upgraded {
+                AcceptedRetention { delay: AcceptedDelay::at_once(own), ..AcceptedRetention::at_once(wanted) }
+            } else {
+                AcceptedRetention::at_once(RetentionLimits::default())
+            };
+            let first = watched(first.advance(wanted, now, delay.max(first.delay.in_force)));
             let command = ClusterCommand::create_object(AcceptedRetention::NAME, &first);
             return Ok((recorder != Recorder::Follower || !is_upgraded).then_some(command));
         };
@@ -248,12 +254,19 @@ impl Settings<'_> {
     /// Returns the commands that bring the records of the rules and the schedule up to date.
     pub(crate) fn changes(&self, recorder: Recorder) -> Result<Vec<ClusterCommand>, UndecodableObject> {
         match recorder {
-            Recorder::Leader => self.records(false),
+            Recorder::Leader => self.records(None),
             _ if self.cluster.version() < ClusterVersion::RECOVERY => Ok(Vec::new()),
             Recorder::Follower => self.restarts(),
-            Recorder::Operator if self.context.nodes_with_other_retention().is_some() => Ok(Vec::new()),
-            Recorder::Operator => self.records(true),
+            Recorder::Operator => self.settlements(&|_| true),
         }
+    }
+
+    /// Like [`Self::changes`] for an operator who vouches only for some of the rules.
+    pub(crate) fn settlements(&self, settles: RuleFilter<'_>) -> Result<Vec<ClusterCommand>, UndecodableObject> {
+        if self.cluster.version() < ClusterVersion::RECOVERY || self.context.nodes_with_other_retention().is_some() {
+            return Ok(Vec::new());
+        }
+        self.records(Some(settles))
     }
 
     /// Restarts the wait of each recorded rule that this node lacks. It then inherits only what this node hides too.
@@ -276,9 +289,9 @@ impl Settings<'_> {
         Ok(restarted.collect())
     }
 
-    /// Records the new settings and forgets those that are gone. `ends_wait` settles the rules that hide, and forgets no other record,
+    /// Records the new settings and forgets those that are gone. `settles` ends the wait of rules that hide, and forgets no other record,
     /// because the leader may have other settings.
-    fn records(&self, ends_wait: bool) -> Result<Vec<ClusterCommand>, UndecodableObject> {
+    fn records(&self, settles: Option<RuleFilter<'_>>) -> Result<Vec<ClusterCommand>, UndecodableObject> {
         let now = self.context.now();
         let new = RuleRecord { since: now, ..RuleRecord::default() };
         let mut wanted: BTreeMap<_, _> =
@@ -289,7 +302,7 @@ impl Settings<'_> {
             let mut room = limits::CATALOGUE_BYTES_PER_KIND_MAX / 4;
             for rule in rules {
                 let name = hiding_name(&rule);
-                let waits = !ends_wait && !self.is_settled(&name);
+                let waits = settles.is_none_or(|settles| !settles(&rule)) && !self.is_settled(&name);
                 let (since, inherited) = if waits { (now, self.inherited(&rule, &replaced)) } else { (0, Vec::new()) };
                 wanted.insert(name, RuleRecord { since, hides: Some(rule), inherited }.within(&mut room));
             }
@@ -300,7 +313,7 @@ impl Settings<'_> {
         let (mut changed, mut gone) = (Vec::new(), Vec::new());
         for old in self.cluster.catalogue().all::<RuleRecord>()? {
             let Some(mut new) = wanted.remove(&old.name) else {
-                gone.extend((!ends_wait || old.value.hides.is_some()).then(|| old.remove()));
+                gone.extend((settles.is_none() || old.value.hides.is_some()).then(|| old.remove()));
                 continue;
             };
             if new.since != 0 && old.value.since <= latest {

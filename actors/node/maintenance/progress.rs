@@ -31,7 +31,7 @@ pub(crate) struct Progress {
     pub(crate) purged: RaftIndex,
     pub(crate) purge_waiting: Option<String>,
     pub(crate) tiers: BTreeMap<ShardId, TierStatus>,
-    /// The directories of the uploads that this node has begun since its last sweep of each shard.
+    /// The directories of the uploads that this node has begun in each shard, until a sweep has no more need to know them.
     pub(crate) uploads: BTreeMap<ShardId, Vec<String>>,
     /// When this node first marked the tier since it started.
     pub(crate) first_claim: Option<tokio::time::Instant>,

@@ -715,3 +715,18 @@ async fn a_bundle_that_a_copy_empties_behind_recent_records_stays_for_its_origin
     assert!(objects.keys().all(|object| object.exists()));
     assert_eq!(records_of(&source.world, "api").await, original);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_short_wait_does_not_apply_at_once_after_an_attachment() {
+    let mut source = Source::start(1, "1h").await;
+    source.attach_standby().await;
+    let table = "[retention]\nage = '1s'\nfree_after = '0s'\n";
+    source.restart(|data, settings| roll_back(data, settings) + table).await;
+    wait_until("the limit is recorded as pending", WAIT_TIMEOUT, async || {
+        let pending = crate::harness::metric(&source.world, 1, "millpond_retention_pending").await;
+        if pending == 1 { Ok(()) } else { Err(pending.to_string()) }
+    })
+    .await;
+    source.restart(|_, settings| settings.replace(table, "")).await;
+    assert_eq!(records_of(&source.world, "api").await.len(), 2 * EACH);
+}

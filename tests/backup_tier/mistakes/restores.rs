@@ -567,3 +567,22 @@ async fn a_consumer_group_starts_at_the_beginning_after_an_attachment() {
         listener.connect().await.fetch("orders", 0, committed, Duration::ZERO).await.unwrap().unwrap().messages;
     assert_eq!(resumed.into_iter().map(|message| message.value.unwrap()).collect::<Vec<_>>(), ["a", "b"]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tenant_limit_that_waited_in_the_backup_still_waits_for_consumers_after_the_restore() {
+    let (mut source, mut target) = (TestCluster::prepare_single(1), TestCluster::prepare_single(1));
+    let (old, new) = (source.add_kafka_listener(1), target.add_kafka_listener(1));
+    tokio::join!(source.start_all(), target.start_all());
+    old.connect().await.produce("orders", 0, &batch_of(None, &["unread"])).await.unwrap().unwrap();
+    // This records the settings, in case the node has not done so yet.
+    source.end_waits(1).await;
+    source.run(&["tenant", "set", "fake", "--retention", "1s", "--node", &source.url(1)]).await;
+    wait_until("the limit hides the message", WAIT_TIMEOUT, async || {
+        source.query(1, r#"{kafka_topic="orders"}"#).await.pop().map_or(Ok(()), Err)
+    })
+    .await;
+    let store = url(&source.dir.path().join("backups"));
+    source.run(&["backup", "run", &store, "--node", &source.url(1)]).await;
+    run_ok(&["restore", "--from", &store, "--to", &target.url(1)], &[]).await;
+    assert_eq!(consume(&mut new.connect().await, "orders", 0).await.unwrap().len(), 1);
+}

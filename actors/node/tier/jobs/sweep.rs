@@ -134,8 +134,8 @@ pub(super) struct Sweeper {
     listed: Vec<TierEntry>,
     /// When each orphan of unknown origin was first seen.
     unaccounted: BTreeMap<String, Instant>,
-    /// The directories that are kept for an original, and whether retention may have caused that; see [`Sweeper::hold`].
-    held: BTreeMap<String, bool>,
+    /// The directories that are kept for an original; see [`Sweeper::hold`].
+    held: BTreeSet<String>,
     /// The bundles that were last published.
     described: Option<(Destination, Vec<TierEntry>)>,
 }
@@ -206,42 +206,29 @@ impl Sweeper {
         Ok(())
     }
 
-    /// Returns until when a bundle that has left the list is kept, because any start may be that of a copy of the cluster.
-    ///
-    /// It stays until the original can have noticed. A copy's own records make a size limit drop bundles without any change to the
-    /// settings, so with one it stays for the whole wait. An erasure waits only for the notice, and only if the bundle `is_expired`.
-    fn hold(worker: &Worker, is_expired: bool, is_purging: bool) -> Option<Instant> {
+    /// Returns until when the original of this cluster may not have noticed it, because any start may be that of a copy.
+    fn notice(worker: &Worker) -> Option<Instant> {
         let (context, now) = (worker.context(), Instant::now());
-        let (delay, has_size_limit) = (context.removal_delay(), context.config().cluster.retention.bytes.is_some());
-        let noticed = ((is_expired || !is_purging) && Ownership::of_tier(context).is_supported())
-            .then(|| worker.storage.progress.lock().first_claim.unwrap_or(now) + delay.min(limits::TIER_OWNER_NOTICE));
-        let waited = (has_size_limit && !is_purging).then(|| now + delay.saturating_sub(context.state.uptime()));
-        noticed.max(waited).filter(|until| *until > now)
+        let claimed = worker.storage.progress.lock().first_claim.unwrap_or(now);
+        let until = claimed + context.removal_delay().min(limits::TIER_OWNER_NOTICE);
+        (until > now && Ownership::of_tier(context).is_supported()).then_some(until)
     }
 
-    /// Returns the directories of the orphans that were listed once, and whether retention may have removed each from the list.
-    fn formerly_listed(
-        &self,
-        worker: &Worker,
-        view: &ShardView,
-        orphans: &[String],
-        is_purging: bool,
-    ) -> BTreeMap<String, bool> {
-        let context = worker.context();
-        let (settings, deletes) = (&context.config().cluster.retention, context.state.deletes().active());
-        let has_request = is_purging || deletes.is_ok_and(|deletes| !deletes.erasing.is_empty());
-        let is_freed = (settings.age.is_some() || settings.free) && !has_request;
-        let known: BTreeMap<_, _> =
-            self.listed.iter().map(|it| (it.dir(), is_freed)).chain(self.held.clone()).collect();
-        let mut found = BTreeMap::new();
-        for (dir, file) in orphans.iter().filter_map(|name| name.split_once('/')) {
-            // A new leader knows nothing of what the last one has held.
-            let is_dropped = segment_offsets(file).is_some_and(|(_, to)| to < view.first);
-            if let Some(is_freed) = known.get(dir).or((is_dropped && is_purging).then_some(&true)) {
-                *found.entry(dir.to_owned()).or_default() |= *is_freed || is_dropped;
-            }
+    /// Returns until when the orphans that this node has not uploaded are kept for an original.
+    ///
+    /// They stay for the notice. A copy's own records make a size limit drop bundles without any change to the settings, so with one they
+    /// stay for the whole wait. An erasure waits only for the notice, and only if retention may have made an orphan.
+    fn hold(worker: &Worker, view: &ShardView, orphans: &[String], is_purging: bool) -> Option<Instant> {
+        let (context, notice) = (worker.context(), Self::notice(worker));
+        let settings = &context.config().cluster.retention;
+        if is_purging {
+            let is_dropped = |name: &String| {
+                name.split_once('/').and_then(|(_, file)| segment_offsets(file)).is_some_and(|(_, to)| to < view.first)
+            };
+            return notice.filter(|_| settings.age.is_some() || settings.free || orphans.iter().any(is_dropped));
         }
-        found
+        let left = context.removal_delay().checked_sub(context.state.uptime()).filter(|_| settings.bytes.is_some());
+        notice.max(left.map(|left| Instant::now() + left))
     }
 
     /// Lists the shard's objects, reports the missing ones, and removes the orphans that are due.
@@ -264,10 +251,16 @@ impl Sweeper {
         let missing = report_missing(worker, shard, &audit.incomplete).await?;
 
         let listed = self.listed.iter().map(TierEntry::dir);
-        let own: BTreeSet<String> = listed.chain(self.held.keys().cloned()).chain(uploads.iter().cloned()).collect();
-        let mut held = self.formerly_listed(worker, &view, &audit.orphans, is_purging);
-        held.retain(|dir, is_expired| !uploads.contains(dir) && Self::hold(worker, *is_expired, is_purging).is_some());
-        audit.orphans.retain(|name| name.split_once('/').is_none_or(|(dir, _)| !held.contains_key(dir)));
+        let own: BTreeSet<String> = listed.chain(self.held.iter().cloned()).chain(uploads.iter().cloned()).collect();
+        let held_until = Self::hold(worker, &view, &audit.orphans, is_purging);
+        let mut held = BTreeSet::new();
+        audit.orphans.retain(|name| {
+            let dir = name.split_once('/').map(|(dir, _)| dir.to_owned());
+            // A new leader does not know which orphans the last one has held.
+            let dir =
+                dir.filter(|dir| held_until.is_some() && (is_purging || own.contains(dir)) && !uploads.contains(dir));
+            dir.map(|dir| held.insert(dir)).is_none()
+        });
         let first_seen = |name: &String| self.unaccounted.get(name).copied().unwrap_or_else(Instant::now);
         let orphans = audit.orphans.iter().map(|name| (name.clone(), first_seen(name)));
         let (due, kept): (BTreeMap<_, _>, _) = orphans.partition(|(name, seen)| {
@@ -292,18 +285,17 @@ impl Sweeper {
                 return Err(JobError::waiting("the tier still has objects that were removed"));
             }
         }
-        if is_settled {
+        if is_settled && Self::notice(worker).is_none() {
             worker.storage.progress.lock().uploads.entry(shard).or_default().drain(..uploads.len());
         }
         let interval = if missing == 0 { limits::TIER_SWEEP_INTERVAL } else { limits::TIER_SWEEP_INTERVAL_DAMAGED };
         let sooner = kept.values().map(|seen| *seen + delay).chain((!is_settled).then_some(self.unsettled_until));
-        let sooner =
-            sooner.chain((!held.is_empty()).then(|| Self::hold(worker, true, false).unwrap_or_else(Instant::now)));
+        let sooner = sooner.chain(held_until.filter(|_| !held.is_empty()));
         self.due_at = sooner.fold(Instant::now() + interval, Instant::min);
         (self.listed, self.unaccounted, self.held) = (tier, kept, held);
         if is_purging && !self.held.is_empty() {
             return Err(JobError::waiting(
-                "expired bundles stay for ten minutes after a start, in case this cluster is a copy",
+                "old bundles stay for ten minutes after a start, in case this cluster is a copy",
             ));
         }
         Ok(())

@@ -98,6 +98,7 @@ impl RestoreTarget {
                  older ones: restore into an empty cluster, or accept that with --other-retention"
             );
             self.check_unrelated(store, &new).await?;
+            eprintln!("note: Kafka's consumers get this cluster's own messages before the older ones from the backup");
         }
         Ok(new)
     }
