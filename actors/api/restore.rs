@@ -1,9 +1,10 @@
 //! `POST /api/v1/restore/steps`: the steps of a restore other than storing records.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use millpond_base::access::{TenantLimits, Token, TokenHash};
 use millpond_base::consumer::SavedGroup;
+use millpond_base::retention::RuleWait;
 use serde::{Deserialize, Serialize};
 
 pub const RESTORE_STEPS_PATH: &str = "/api/v1/restore/steps";
@@ -18,9 +19,6 @@ pub struct RestoreStepRequest {
     /// The id of the backup.
     pub backup: String,
     pub step: RestoreStep,
-    /// The fingerprints of the retention rules and tenant limits whose wait the restore ends. `None` means all.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub settled_rules: Option<BTreeSet<u64>>,
 }
 
 /// One step of a restore.
@@ -36,6 +34,9 @@ pub enum RestoreStep {
     Limits(BTreeMap<String, TenantLimits>),
     /// Puts consumer groups at the start of the partitions for which they have no offset. It needs cluster version 11.
     Groups(Vec<SavedGroup>),
+    /// Takes over the waits of the backup's retention rules and tenant limits, or with `None` ends every such wait. It needs cluster
+    /// version 11.
+    Waits(Option<Vec<RuleWait>>),
     /// Seals every shard, so that later records begin a new segment. It needs cluster version 11.
     Seal,
     /// Reports that all of the backup's records have been restored.

@@ -12,11 +12,11 @@
 //!   "pipelines": { TENANT: the TOML text, ... }, left out if empty
 //!   "feeds": { TENANT: { NAME: the query, ... }, ... }, left out if empty
 //!   "groups": [{ "tenant", "name", "selector", "topics" }, ...], left out if empty
-//!   "settled_rules": [fingerprint, ...], from cluster version 11 on
+//!   "waits": [{ "rule", "inherited" }, ...], from cluster version 11 on
 //! }
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +29,7 @@ use crate::kafka::groups::GroupOffsets;
 use crate::kafka::topic::Feed;
 use crate::matcher::Matcher;
 use crate::pipelines::StoredPipeline;
+use crate::retention::RuleWait;
 use crate::rules::stored::{OwnedGroup, StoredGroup};
 
 /// The tokens, tenant limits, rule groups, pipelines, feeds and consumer groups of the cluster that was backed up.
@@ -48,9 +49,9 @@ pub struct BackupAccess {
     pub feeds: BTreeMap<String, BTreeMap<String, String>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<SavedGroup>,
-    /// The fingerprints of the retention rules and tenant limits that no longer waited. `None` below cluster version 11, where none waits.
+    /// `None` below cluster version 11, where no rule waits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub settled_rules: Option<BTreeSet<u64>>,
+    pub waits: Option<Vec<RuleWait>>,
 }
 
 /// A rule group in a backup. Its alerts are not saved, because they follow from the records.

@@ -82,13 +82,14 @@ impl AcceptedDelay {
         Self { in_force: wanted.min(limits::RETENTION_FREE_AFTER), pending: None }
     }
 
-    /// Returns the record for settings that say `wanted`. A longer wait is not recorded at once either, so that it can be undone.
+    /// Returns the record for settings that say `wanted`. A longer wait is not recorded at once either, so that it can be undone. It
+    /// begins at `now`, and ends by the [`AcceptedRetention::removal_time`].
     #[must_use]
-    pub fn advance(self, wanted: Duration, now: i64) -> Self {
+    pub fn advance(self, wanted: Duration, now: i64, removal_time: i64) -> Self {
         let (settled, latest) = (Self::at_once(wanted), now.saturating_add(nanos(limits::RETENTION_FREE_AFTER)));
         let known = self.pending.filter(|(pending, at)| *pending == settled.in_force && *at <= latest);
         let at = known.map_or(now.saturating_add(nanos(self.in_force.max(settled.in_force))), |(_, at)| at);
-        if settled.in_force == self.in_force || at <= now {
+        if settled.in_force == self.in_force || at <= removal_time {
             return settled;
         }
         Self { pending: Some((settled.in_force, at)), ..self }
@@ -222,6 +223,14 @@ impl RetentionRule {
     pub fn cutoff(&self, now: i64) -> i64 {
         before(now, self.age)
     }
+}
+
+/// A rule or tenant limit, and whether its cluster had it for long enough that consumers skip what it hides.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RuleWait {
+    pub rule: RetentionRule,
+    /// While it waits: the part of it that earlier rules had hidden for long enough.
+    pub inherited: Option<Vec<RetentionRule>>,
 }
 
 /// A filter for records that are still stored but hidden from queries.
@@ -469,12 +478,15 @@ mod tests {
     #[test]
     fn a_shorter_wait_waits_itself_for_at_most_a_day_and_a_longer_one_can_be_undone() {
         let (day, end) = (limits::RETENTION_FREE_AFTER, nanos(limits::RETENTION_FREE_AFTER));
-        let shortened = AcceptedDelay::at_once(day * 90).advance(Duration::ZERO, 0).advance(Duration::ZERO, end - 1);
-        assert_eq!([shortened.in_force, shortened.advance(Duration::ZERO, end).in_force], [day, Duration::ZERO]);
-        assert_eq!(shortened.advance(day, end - 1).advance(Duration::ZERO, end).in_force, day);
+        let shortened =
+            AcceptedDelay::at_once(day * 90).advance(Duration::ZERO, 0, 0).advance(Duration::ZERO, end - 1, end - 1);
+        assert_eq!([shortened.in_force, shortened.advance(Duration::ZERO, end, end).in_force], [day, Duration::ZERO]);
+        assert_eq!(shortened.advance(day, end - 1, end - 1).advance(Duration::ZERO, end, end).in_force, day);
+        let after_outage = AcceptedDelay::default().advance(Duration::ZERO, 3 * end, 0);
+        assert_eq!(after_outage.advance(Duration::ZERO, 3 * end + 1, 3 * end + 1).in_force, day);
         let none = AcceptedDelay::at_once(Duration::ZERO);
-        assert_eq!(none.advance(day, 0).advance(Duration::ZERO, 1), none);
-        assert_eq!(none.advance(day, 0).advance(day, end).in_force, day);
+        assert_eq!(none.advance(day, 0, 0).advance(Duration::ZERO, 1, 1), none);
+        assert_eq!(none.advance(day, 0, 0).advance(day, end, end).in_force, day);
     }
 
     fn watch(spans: impl IntoIterator<Item = (i64, i64)>) -> AcceptedRetention {

@@ -24,7 +24,7 @@ use crate::entry::TierEntry;
 use crate::id::{ClusterId, Offset, RaftIndex, ShardId, Term};
 use crate::kafka::offset_base::OffsetBase;
 use crate::limits::{RECOVERY_REFERENCE_MAX, SHARDS_MAX};
-use crate::retention::RetentionLimits;
+use crate::retention::{RetentionLimits, RuleWait};
 use crate::versioned::{self, VersionedDecodeError};
 
 const VERSION: u8 = 1;
@@ -55,6 +55,8 @@ pub struct ClusterDescription {
     pub ancestors: BTreeSet<ClusterId>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<SavedGroup>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waits: Vec<RuleWait>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

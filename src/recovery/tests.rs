@@ -167,6 +167,7 @@ fn a_description_keeps_the_query_of_a_purging_request_until_the_shards_are_swept
             backup_stores,
             ancestors: [].into(),
             groups: Vec::new(),
+            waits: Vec::new(),
         }
     };
     let selection =

@@ -27,7 +27,6 @@ use millpond_core::entry::RaftPosition;
 use millpond_core::id::{ClusterId, ClusterVersion, NodeId, Offset, ShardId};
 use millpond_core::kafka::offset_base::OffsetBase;
 use millpond_core::limits;
-use millpond_core::retention::RetentionRule;
 use millpond_core::transfer::repair::{DamagedFile, ReplacementFile, find};
 use millpond_core::transfer::wire::{
     ManifestRequest, ManifestScope, SnapshotChunkRequest, SnapshotManifest, TransferRefusal,
@@ -199,8 +198,7 @@ pub(super) async fn run(
         let cluster = context.state.cluster().current();
         let mut access = BackupAccess::of(&cluster)?;
         if cluster.version() >= ClusterVersion::RECOVERY {
-            let settled = context.settings().settled_rules(|_| true);
-            access.settled_rules = Some(settled.iter().map(RetentionRule::fingerprint).collect());
+            access.waits = Some(context.settings().waits());
             manifest.history = Some(BackupHistory { unfinished_restores, ..history(context, &cluster, &manifest)? });
         }
         // The version is read last, because the upgrade may have been finished before some of the segments were sealed.

@@ -242,8 +242,9 @@ impl NodeContext {
 
     fn wait_ends(&self, since: i64) -> i64 {
         let (own, after) = (self.own_delay(), |delay| since.saturating_add(nanos(delay)));
-        let upheld =
-            self.accepted_delay().and_then(|it| Some(it.advance(own, self.now()).pending?.1.min(after(it.in_force))));
+        let upheld = self
+            .accepted_delay()
+            .and_then(|it| Some(it.advance(own, self.now(), i64::MIN).pending?.1.min(after(it.in_force))));
         upheld.unwrap_or(0).max(after(own))
     }
 }

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState, UndecodableObject};
+use millpond_core::cluster::{Catalogue, CatalogueValue, ClusterCommand, ClusterState, UndecodableObject, Versioned};
 use millpond_core::config::Config;
 use millpond_core::id::ClusterVersion;
 use millpond_core::limits;
-use millpond_core::retention::{AcceptedDelay, AcceptedRetention, RetentionLimits, RetentionRule};
+use millpond_core::retention::{AcceptedDelay, AcceptedRetention, RetentionLimits, RetentionRule, RuleWait};
 use millpond_core::time::nanos;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -35,8 +35,6 @@ pub(crate) enum Recorder {
     /// Ends the waits.
     Operator,
 }
-
-pub(crate) type RuleFilter<'a> = &'a (dyn Fn(&RetentionRule) -> bool + Sync);
 
 /// The record of a rule that frees, of a rule that hides, or of the backup schedule. Its name changes with the setting.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -71,6 +69,19 @@ fn freeing_name(rule: &RetentionRule) -> String {
 
 fn hiding_name(rule: &RetentionRule) -> String {
     format!("hides-{}", freeing_name(rule))
+}
+
+/// Returns the commands that take over the waits of another cluster. Those that had not ended begin again at `now`.
+pub(crate) fn continue_waits(catalogue: &Catalogue, waits: &[RuleWait], now: i64) -> Vec<ClusterCommand> {
+    let mut room = limits::CATALOGUE_BYTES_PER_KIND_MAX / 4;
+    let record = |RuleWait { rule, inherited }| {
+        let (name, since) = (hiding_name(&rule), if inherited.is_some() { now } else { 0 });
+        let value = RuleRecord { since, hides: Some(rule), inherited: inherited.unwrap_or_default() }.within(&mut room);
+        let new = Versioned { version: catalogue.version_of::<RuleRecord>(&name), name, value };
+        new.replace(&new.value)
+    };
+    let by_name: BTreeMap<_, _> = waits.iter().map(|wait| (wait.rule.fingerprint(), wait.clone())).collect();
+    by_name.into_values().map(record).collect()
 }
 
 /// This node's settings, and the cluster's records of them.
@@ -136,8 +147,10 @@ impl Settings<'_> {
 
     /// A new cluster has no earlier settings to go by, and neither has one whose upgrade is unfinished.
     fn is_settled(&self, name: &str) -> bool {
-        matches!(self.cluster.catalogue().get::<RuleRecord>(name), Ok(Some(record)) if self.has_waited(record.value.since))
-            || !self.has_records()
+        match self.cluster.catalogue().get::<RuleRecord>(name) {
+            Ok(Some(record)) => self.has_waited(record.value.since),
+            Ok(None) | Err(_) => !self.has_records(),
+        }
     }
 
     fn has_records(&self) -> bool {
@@ -202,16 +215,16 @@ impl Settings<'_> {
         let is_watched = is_upgraded
             && (self.has_records()
                 || self.context.state.time().accepted_retention().is_none_or(|it| it.clock.is_some()));
+        let (wanted, now, delay) = (self.config.cluster.retention.limits(), self.context.now(), self.delay);
         let own = self.context.own_delay();
         let watched = |next: AcceptedRetention| {
             let delay = match recorder {
                 Recorder::Follower => next.delay,
-                Recorder::Leader => next.delay.advance(own, next.removal_time(self.context.now())),
+                Recorder::Leader => next.delay.advance(own, now, next.removal_time(now)),
                 Recorder::Operator => AcceptedDelay::at_once(own),
             };
             AcceptedRetention { clock: next.clock.filter(|_| is_watched), delay, ..next }
         };
-        let (wanted, now, delay) = (self.config.cluster.retention.limits(), self.context.now(), self.delay);
         let Some(recorded) = self.cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME)? else {
             // The limits of the older build are unknown, and the file may have been edited for the upgrade.
             let first = if is_upgraded {
@@ -254,19 +267,25 @@ impl Settings<'_> {
     /// Returns the commands that bring the records of the rules and the schedule up to date.
     pub(crate) fn changes(&self, recorder: Recorder) -> Result<Vec<ClusterCommand>, UndecodableObject> {
         match recorder {
-            Recorder::Leader => self.records(None),
+            Recorder::Leader => self.records(false),
             _ if self.cluster.version() < ClusterVersion::RECOVERY => Ok(Vec::new()),
             Recorder::Follower => self.restarts(),
-            Recorder::Operator => self.settlements(&|_| true),
+            Recorder::Operator if self.context.nodes_with_other_retention().is_some() => Ok(Vec::new()),
+            Recorder::Operator => self.records(true),
         }
     }
 
-    /// Like [`Self::changes`] for an operator who vouches only for some of the rules.
-    pub(crate) fn settlements(&self, settles: RuleFilter<'_>) -> Result<Vec<ClusterCommand>, UndecodableObject> {
-        if self.cluster.version() < ClusterVersion::RECOVERY || self.context.nodes_with_other_retention().is_some() {
-            return Ok(Vec::new());
-        }
-        self.records(Some(settles))
+    /// Returns the state of each rule's wait, for a cluster that is restored from this one or attaches its tier.
+    pub(crate) fn waits(&self) -> Vec<RuleWait> {
+        let rules = self.rules(|_| true);
+        let replaced = self.replaced(&rules, |_| true);
+        let inherited =
+            |rule: &RetentionRule| (!self.is_settled(&hiding_name(rule))).then(|| self.inherited(rule, &replaced));
+        rules.into_iter().map(|rule| RuleWait { inherited: inherited(&rule), rule }).collect()
+    }
+
+    pub(crate) fn continue_waits(&self, waits: &[RuleWait]) -> Vec<ClusterCommand> {
+        continue_waits(self.cluster.catalogue(), waits, self.restart_time())
     }
 
     /// Restarts the wait of each recorded rule that this node lacks. It then inherits only what this node hides too.
@@ -289,9 +308,9 @@ impl Settings<'_> {
         Ok(restarted.collect())
     }
 
-    /// Records the new settings and forgets those that are gone. `settles` ends the wait of rules that hide, and forgets no other record,
+    /// Records the new settings and forgets those that are gone. `ends_wait` settles the rules that hide, and forgets no other record,
     /// because the leader may have other settings.
-    fn records(&self, settles: Option<RuleFilter<'_>>) -> Result<Vec<ClusterCommand>, UndecodableObject> {
+    fn records(&self, ends_wait: bool) -> Result<Vec<ClusterCommand>, UndecodableObject> {
         let now = self.context.now();
         let new = RuleRecord { since: now, ..RuleRecord::default() };
         let mut wanted: BTreeMap<_, _> =
@@ -302,7 +321,7 @@ impl Settings<'_> {
             let mut room = limits::CATALOGUE_BYTES_PER_KIND_MAX / 4;
             for rule in rules {
                 let name = hiding_name(&rule);
-                let waits = settles.is_none_or(|settles| !settles(&rule)) && !self.is_settled(&name);
+                let waits = !ends_wait && !self.is_settled(&name);
                 let (since, inherited) = if waits { (now, self.inherited(&rule, &replaced)) } else { (0, Vec::new()) };
                 wanted.insert(name, RuleRecord { since, hides: Some(rule), inherited }.within(&mut room));
             }
@@ -313,7 +332,7 @@ impl Settings<'_> {
         let (mut changed, mut gone) = (Vec::new(), Vec::new());
         for old in self.cluster.catalogue().all::<RuleRecord>()? {
             let Some(mut new) = wanted.remove(&old.name) else {
-                gone.extend((settles.is_none() || old.value.hides.is_some()).then(|| old.remove()));
+                gone.extend((!ends_wait || old.value.hides.is_some()).then(|| old.remove()));
                 continue;
             };
             if new.since != 0 && old.value.since <= latest {

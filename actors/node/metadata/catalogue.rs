@@ -7,7 +7,7 @@ use millpond_core::cluster::{ClusterCommand, ClusterState, UndecodableObject};
 
 use super::propose::{ProposeError, propose_command};
 use crate::context::messages::append::MetadataOutcome;
-use crate::context::settled::{Recorder, RuleFilter, Settings};
+use crate::context::settled::{Recorder, Settings};
 use crate::context::{MetadataUnreachable, NodeContext};
 
 /// How often an update is tried while others change the same object.
@@ -58,10 +58,10 @@ pub async fn update_catalogue<E: From<CatalogueError>, F: Future<Output = Result
     Err(CatalogueError::Conflict("other requests keep changing the same object".to_owned()).into())
 }
 
-/// Puts the retention rules and tenant limits that `settles` accepts in force for Kafka's consumers without a wait.
-pub(crate) async fn settle_rules(context: &NodeContext, settles: RuleFilter<'_>) -> Result<(), CatalogueError> {
+/// Puts this node's retention rules and the tenant limits in force for Kafka's consumers without a wait.
+pub(crate) async fn settle_rules(context: &NodeContext) -> Result<(), CatalogueError> {
     context.current_cluster().await?;
-    record_settings(context, |settings| settings.settlements(settles)).await?;
+    record_settings(context, |settings| settings.changes(Recorder::Operator)).await?;
     context.current_cluster().await?;
     Ok(())
 }

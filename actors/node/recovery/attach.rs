@@ -24,6 +24,7 @@ use super::staging::{self, Staging};
 use super::survivor::Survivor;
 use super::{InterruptedRecovery, RecoveryError};
 use crate::backup::locations::origin_command;
+use crate::context::settled::continue_waits;
 use crate::metadata::StoredIdentity;
 use crate::runtime::supervision::ActorError;
 use crate::stores::ownership::marked_tiers;
@@ -181,6 +182,7 @@ impl AttachPlan {
         changes.extend(stores.map(|url| origin_command(url, self.config.cluster.name.as_str())));
         let groups = old.groups.iter().map(|group| GroupOffsets::at_start(group, old.shards, now));
         changes.extend(groups.map(|offsets| ClusterCommand::create_object(&offsets.group.object_name(), &offsets)));
+        changes.extend(continue_waits(empty, &old.waits, now));
         changes.push(RepeatedOffsets(Some(recovery.ends.clone())).store(empty));
         // An earlier attachment of this tier has resumed at the same offset.
         changes

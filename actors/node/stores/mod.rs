@@ -76,7 +76,7 @@ impl StorageHandle {
             self.renew_grace(&hidden_deletes(&cluster)?).await?;
         }
         record_settings(&self.context, |settings| settings.limits_change(Recorder::Operator)).await?;
-        Ok(settle_rules(&self.context, &|_| true).await?)
+        Ok(settle_rules(&self.context).await?)
     }
 
     async fn renew_grace(&self, requests: &[Versioned<DeleteRequest>]) -> Outcome {

@@ -586,3 +586,25 @@ async fn a_tenant_limit_that_waited_in_the_backup_still_waits_for_consumers_afte
     run_ok(&["restore", "--from", &store, "--to", &target.url(1)], &[]).await;
     assert_eq!(consume(&mut new.connect().await, "orders", 0).await.unwrap().len(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_an_attachment_consumers_skip_what_an_old_limit_hid_but_not_what_a_new_one_does() {
+    let dir = tempfile::tempdir().unwrap();
+    let tier = format!("[tier]\nurl = {:?}\nafter = '1s'\n", url(&dir.path().join("tier")));
+    let mut source = Source { world: TestCluster::prepare_shards(1, 1, "[limits]\nhead_age_max = '1s'\n", &tier), dir };
+    let (listener, node) = (source.world.add_kafka_listener(1), source.world.url(1));
+    source.world.start_all().await;
+    source.world.run(&["feed", "create", "api", r#"{service_name="api"}"#, "--node", &node]).await;
+    for days_ago in [20, 5] {
+        source.store(days_ago).await;
+    }
+    source.world.run(&["tenant", "set", "fake", "--retention", "10d", "--node", &node]).await;
+    source.world.end_waits(1).await;
+    source.world.run(&["tenant", "set", "fake", "--retention", "1d", "--node", &node]).await;
+    source.wait_until_attachable("80 records").await;
+    crate::feeds::commit(&mut listener.connect().await, "marker", "api", 1).await;
+    source.wait_for_description("marker", true).await;
+    source.lose_and_attach().await;
+    source.world.run(&["feed", "create", "api", r#"{service_name="api"}"#, "--node", &node]).await;
+    assert_eq!(consume(&mut listener.connect().await, "api", 0).await.unwrap().len(), 2 * EACH);
+}

@@ -22,7 +22,6 @@ use millpond_core::id::{ClusterId, ClusterVersion, NodeId, ShardId};
 use millpond_core::kafka::groups::GroupOffsets;
 use millpond_core::kafka::offset_base::RepeatedOffsets;
 use millpond_core::limits;
-use millpond_core::retention::RetentionRule;
 use tokio::time::timeout;
 
 use crate::backup::{locations, peer};
@@ -122,25 +121,29 @@ async fn inherit(
 }
 
 async fn step(context: NodeContext, kafka: KafkaHandle, request: Request) -> Result<Response, RequestError> {
-    let RestoreStepRequest { backup, step, settled_rules } =
-        read_json_limited(request, limits::RESTORE_ACCESS_BYTES_MAX).await?;
+    let RestoreStepRequest { backup, step } = read_json_limited(request, limits::RESTORE_ACCESS_BYTES_MAX).await?;
     if !is_backup_id(&backup) {
         return Err(RequestError::bad_request("`backup` is not a backup id"));
     }
-    // The rules and limits that had settled in the backup's cluster are no mistake, and hide restored records.
-    let settles = |rule: &RetentionRule| settled_rules.as_ref().is_none_or(|all| all.contains(&rule.fingerprint()));
     let mut report = RestoreStepReport::default();
     let action = match step {
-        RestoreStep::Begin => settle_rules(&context, &settles).await.map(|()| "started".to_owned())?,
+        RestoreStep::Begin => "started".to_owned(),
         RestoreStep::Resume { since } => check_keys(&context, since).await.map(|()| "resumed".to_owned())?,
         RestoreStep::Limits(tenants) => {
             set_limits(&context, &tenants).await?;
-            settle_rules(&context, &settles).await?;
             format!("set limits for {}", tenants.into_keys().collect::<Vec<_>>().join(", "))
         }
         RestoreStep::Groups(groups) => {
             add_groups(&context, &kafka, &groups, &mut report).await?;
             format!("restored {} consumer groups", groups.len() - report.refused.len())
+        }
+        RestoreStep::Waits(waits) => {
+            upgraded_cluster(&context, ClusterVersion::RECOVERY, "waits of retention rules").await?;
+            match waits {
+                Some(waits) => record_settings(&context, |settings| Ok(settings.continue_waits(&waits))).await?,
+                None => settle_rules(&context).await?,
+            }
+            "took over the waits of its retention rules".to_owned()
         }
         RestoreStep::Seal => {
             upgraded_cluster(&context, ClusterVersion::RECOVERY, "seals by a restore").await?;

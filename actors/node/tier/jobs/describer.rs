@@ -108,6 +108,7 @@ impl StorageHandle {
             former_tiers: FormerTier::urls(catalogue)?,
             backup_stores: locations::known_urls(cluster)?.iter().map(ToString::to_string).collect(),
             ancestors: ancestors(catalogue)?,
+            waits: self.context.settings().waits(),
             groups: GroupOffsets::saved(catalogue)?,
         })
     }

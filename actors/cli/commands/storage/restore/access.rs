@@ -8,6 +8,7 @@ use millpond_core::access::TenantLimits;
 use millpond_core::backup::{BackupAccess, BackupManifest, BackupToken, TenantLimitsRestorePlan};
 use millpond_core::consumer::SavedGroup;
 use millpond_core::limits;
+use millpond_core::retention::RuleWait;
 
 use super::RestoreTarget;
 use crate::cluster::Refusal;
@@ -81,6 +82,24 @@ pub(super) async fn restore_limits(target: &RestoreTarget, plan: TenantLimitsRes
     }
     if !plan.kept.is_empty() {
         say!("kept this cluster's existing limits for these tenants: {}", names(&plan.kept))?;
+    }
+    Ok(())
+}
+
+/// Makes consumers skip at once what the backup's cluster had long hidden, and nothing that may have been a mistake there.
+pub(super) async fn restore_waits(target: &RestoreTarget, waits: Option<&[RuleWait]>) -> Result<()> {
+    let Some(waits) = waits else { return target.step(RestoreStep::Waits(None)).await.map(drop) };
+    for batch in waits.chunks(limits::RESTORE_ACCESS_BATCH) {
+        target
+            .step(RestoreStep::Waits(Some(batch.to_vec())))
+            .await
+            .context("restoring the waits of retention rules")?;
+    }
+    if waits.iter().any(|wait| wait.inherited.is_some()) {
+        eprintln!(
+            "warning: some of the backup's retention rules or tenant limits were new, and wait again here. If they were a mistake, undo \
+             them within `retention.free_after`"
+        );
     }
     Ok(())
 }

@@ -13,7 +13,6 @@ mod records;
 mod retention;
 mod rules;
 
-use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ use millpond_actors::backup::store::BackupStore;
 use millpond_actors::runtime::timestamp;
 use millpond_api::backup::BackupReport;
 use millpond_api::restore::{RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest};
-use millpond_core::backup::{BackupAccess, BackupManifest, RestoreOrigin, RestoreProgress, TenantLimitsRestorePlan};
+use millpond_core::backup::{BackupAccess, RestoreOrigin, RestoreProgress, TenantLimitsRestorePlan};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::ClusterId;
 use serde::de::DeserializeOwned;
@@ -136,7 +135,11 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     if !args.other_retention {
         retention::await_same(&nodes, &manifest).await?;
     }
-    let target = RestoreTarget::new(client, cluster, &manifest, saved.as_ref()).await?;
+    let target = RestoreTarget { client, cluster, backup: manifest.id.clone() };
+    ensure!(
+        saved.as_ref().is_none_or(|saved| saved.groups.is_empty()) || target.history().await?.is_some(),
+        "the backup has consumer groups, which would skip messages in this cluster; first run `millpond upgrade finish`"
+    );
     let mut requests = Requests::read(&store, &manifest, &target).await?;
     requests.check_complete(&store, args.later_deletes).await?;
     let (ids, deletions) = requests.compile(args.later_deletes)?;
@@ -164,6 +167,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         target.step(RestoreStep::Begin).await?;
     }
     access::restore_limits(&target, limits).await?;
+    if progress.origin.is_some() && !progress.limits {
+        access::restore_waits(&target, saved.as_ref().and_then(|saved| saved.waits.as_deref())).await?;
+    }
     progress.limits = true;
     restore_ingest_settings(&target, saved.as_ref(), &mut progress).await?;
     target.save_progress(&store, &progress).await?;
@@ -289,29 +295,9 @@ struct RestoreTarget {
     client: ClusterClient,
     cluster: ClusterId,
     backup: String,
-    /// See [`RestoreStepRequest::settled_rules`].
-    settled_rules: Option<BTreeSet<u64>>,
 }
 
 impl RestoreTarget {
-    async fn new(
-        client: ClusterClient,
-        cluster: ClusterId,
-        manifest: &BackupManifest,
-        saved: Option<&BackupAccess>,
-    ) -> Result<Self> {
-        let target = Self { client, cluster, backup: manifest.id.clone(), settled_rules: None };
-        let is_upgraded = target.history().await?.is_some();
-        ensure!(
-            is_upgraded || saved.is_none_or(|saved| saved.groups.is_empty()),
-            "the backup has consumer groups, which would skip messages in this cluster; first run `millpond upgrade finish`"
-        );
-        Ok(Self {
-            settled_rules: saved.filter(|_| is_upgraded).and_then(|saved| saved.settled_rules.clone()),
-            ..target
-        })
-    }
-
     async fn request_json<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -328,8 +314,7 @@ impl RestoreTarget {
 
     /// Sends a restore step, such as restoring tokens, to the cluster. Returns `None` if the cluster is too old to support this endpoint.
     async fn step(&self, step: RestoreStep) -> Result<Option<RestoreStepReport>> {
-        let (backup, settled_rules) = (self.backup.clone(), self.settled_rules.clone());
-        let body = serde_json::to_vec(&RestoreStepRequest { backup, step, settled_rules })?;
+        let body = serde_json::to_vec(&RestoreStepRequest { backup: self.backup.clone(), step })?;
         let headers = [("content-type", "application/json")];
         let answer = self.client.request(Method::POST, RESTORE_STEPS_PATH, &headers, body.into()).await?;
         if answer.status == StatusCode::NOT_FOUND {
