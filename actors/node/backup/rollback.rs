@@ -28,11 +28,6 @@ pub(crate) enum RollbackSign {
     Catalogue(#[from] CatalogueError),
     #[error("{url} did not respond")]
     Silent { url: String },
-    #[error(
-        "the newest backup in {url} is of the cluster `{}`, so this may be a copy of it. If you renamed the cluster, make a backup there",
-        name.escape_debug()
-    )]
-    OtherName { url: String, name: String },
     #[error("node {node} does not confirm the backup store {url}: {why}")]
     Unconfirmed { node: NodeId, url: String, why: String },
 }
@@ -83,13 +78,6 @@ pub(super) async fn check_backups(context: &NodeContext, url: BackupStoreUrl, ne
     let ownership = BackupLocation::new(&url, context.env.node).ownership(context);
     let check = async {
         let store = locations::open_store(context, url.clone(), false).await?;
-        // Before the upgrade, only a backup tells whose stores these are.
-        if let Some(cluster) = context.state.cluster().current().id().filter(|_| !ownership.is_supported())
-            && let Ok(Some(newest)) = store.newest(cluster).await
-            && newest.name != context.config().cluster.name.as_str()
-        {
-            return Err(RollbackSign::OtherName { url: url.to_string(), name: newest.name });
-        }
         Ok(ownership.check_all_claims(store.markers()).await?)
     };
     judge(url.to_string(), needs_proof, check).await
@@ -102,7 +90,6 @@ async fn judge(url: String, needs_proof: bool, check: impl Future<Output = Outco
             why: NotOwned::UsedByCopy | NotOwned::UsedAfterUpgrade,
             ..
         })) => sign,
-        sign @ Err(RollbackSign::OtherName { .. }) => sign,
         doubt if needs_proof => doubt,
         Ok(()) | Err(_) => Ok(()),
     }

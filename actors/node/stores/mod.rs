@@ -59,7 +59,7 @@ fn hidden_deletes(cluster: &ClusterState) -> Outcome<Vec<Versioned<DeleteRequest
 
 impl StorageHandle {
     /// Puts this node's retention settings, and a jump of the clocks, in force without waiting. The jump ends no grace period.
-    async fn end_waits(&self) -> Outcome {
+    pub async fn end_waits(&self) -> Outcome {
         // Just after a reload, the peers have yet to announce their settings.
         let deadline = Instant::now() + limits::UNAVAILABLE_AFTER;
         while let Some(nodes) = self.context.nodes_with_other_retention() {

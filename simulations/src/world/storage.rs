@@ -49,6 +49,18 @@ impl Simulation {
         self.injector.store.heal();
     }
 
+    /// After an upgrade, a shorter `free_after` than the default waits for a day, which no run lasts. This stands in for that day.
+    pub(super) async fn end_waits(&self) {
+        self.wait_for("waits", async || {
+            let cluster = membership::latest(&self.nodes);
+            let up = self
+                .intact_members(&cluster)
+                .find_map(|node| node.up().filter(|_| cluster.version() >= ClusterVersion::TIERING))?;
+            up.storage.end_waits().await.err().map(|error| error.to_string())
+        })
+        .await;
+    }
+
     pub(super) async fn finish_storage(&self, tier: Option<TierKnobs>, erasure: Option<&Erasure>) {
         if membership::latest(&self.nodes).version() >= ClusterVersion::TIERING {
             if let Some(erasure) = erasure {
