@@ -74,14 +74,20 @@ fn hiding_name(rule: &RetentionRule) -> String {
 /// Returns the commands that take over the waits of another cluster. Those that had not ended begin again at `now`.
 pub(crate) fn continue_waits(catalogue: &Catalogue, waits: &[RuleWait], now: i64) -> Vec<ClusterCommand> {
     let mut room = limits::CATALOGUE_BYTES_PER_KIND_MAX / 4;
-    let record = |RuleWait { rule, inherited }| {
-        let (name, since) = (hiding_name(&rule), if inherited.is_some() { now } else { 0 });
-        let value = RuleRecord { since, hides: Some(rule), inherited: inherited.unwrap_or_default() }.within(&mut room);
+    let mut records = BTreeMap::new();
+    for RuleWait { rule, inherited } in waits.iter().cloned() {
+        let since = if inherited.is_some() { now } else { 0 };
+        if since != 0 && catalogue.version_of::<RuleRecord>(&freeing_name(&rule)).0 > 0 {
+            records.insert(freeing_name(&rule), RuleRecord { since, ..RuleRecord::default() });
+        }
+        let (name, inherited) = (hiding_name(&rule), inherited.unwrap_or_default());
+        records.insert(name, RuleRecord { since, hides: Some(rule), inherited }.within(&mut room));
+    }
+    let store = |(name, value): (String, RuleRecord)| {
         let new = Versioned { version: catalogue.version_of::<RuleRecord>(&name), name, value };
         new.replace(&new.value)
     };
-    let by_name: BTreeMap<_, _> = waits.iter().map(|wait| (wait.rule.fingerprint(), wait.clone())).collect();
-    by_name.into_values().map(record).collect()
+    records.into_iter().map(store).collect()
 }
 
 /// This node's settings, and the cluster's records of them.
@@ -348,7 +354,25 @@ impl Settings<'_> {
 
 #[cfg(test)]
 mod tests {
+    use millpond_core::id::{NodeId, RaftIndex};
+
     use super::*;
+    use crate::peers::links::tests::formed_cluster;
+
+    #[test]
+    fn a_rule_that_waited_in_a_backup_waits_again_before_it_erases() {
+        let rule = RetentionRule { tenant: None, matchers: Vec::new(), age: Duration::ZERO };
+        let (name, mut cluster) = (freeing_name(&rule), formed_cluster(&[NodeId(1)]));
+        let mut index = (2..).map(RaftIndex);
+        let upgrade = ClusterCommand::RaiseLevel { level: ClusterVersion::RECOVERY };
+        for command in [upgrade, ClusterCommand::create_object(&name, &RuleRecord::default())] {
+            cluster.apply(index.next().unwrap(), &command.encode()).unwrap();
+        }
+        for command in continue_waits(cluster.catalogue(), &[RuleWait { rule, inherited: Some(Vec::new()) }], 7) {
+            cluster.apply(index.next().unwrap(), &command.encode()).unwrap();
+        }
+        assert_eq!(cluster.catalogue().get::<RuleRecord>(&name).unwrap().unwrap().value.since, 7);
+    }
 
     #[test]
     fn records_give_up_what_they_inherit_rather_than_exceed_the_room_or_the_size_of_an_object() {

@@ -569,7 +569,7 @@ async fn a_consumer_group_starts_at_the_beginning_after_an_attachment() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tenant_limit_that_waited_in_the_backup_still_waits_for_consumers_after_the_restore() {
+async fn a_restored_tenant_limit_waits_for_consumers_if_it_waited_in_the_backup_or_is_merged() {
     let (mut source, mut target) = (TestCluster::prepare_single(1), TestCluster::prepare_single(1));
     let (old, new) = (source.add_kafka_listener(1), target.add_kafka_listener(1));
     tokio::join!(source.start_all(), target.start_all());
@@ -585,6 +585,18 @@ async fn a_tenant_limit_that_waited_in_the_backup_still_waits_for_consumers_afte
     source.run(&["backup", "run", &store, "--node", &source.url(1)]).await;
     run_ok(&["restore", "--from", &store, "--to", &target.url(1)], &[]).await;
     assert_eq!(consume(&mut new.connect().await, "orders", 0).await.unwrap().len(), 1);
+
+    source.end_waits(1).await;
+    let store = url(&source.dir.path().join("settled"));
+    source.run(&["backup", "run", &store, "--node", &source.url(1)]).await;
+    for (flags, messages) in [(&[][..], 0), (&["--merge"], 1)] {
+        let mut target = TestCluster::prepare_single(1);
+        let listener = target.add_kafka_listener(1);
+        target.start_all().await;
+        target.end_waits(1).await;
+        target.run(&[&["restore", "--from", &store, "--to", &target.url(1)], flags].concat()).await;
+        assert_eq!(consume(&mut listener.connect().await, "orders", 0).await.unwrap().len(), messages, "{flags:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,7 +8,6 @@ use millpond_core::access::TenantLimits;
 use millpond_core::backup::{BackupAccess, BackupManifest, BackupToken, TenantLimitsRestorePlan};
 use millpond_core::consumer::SavedGroup;
 use millpond_core::limits;
-use millpond_core::retention::RuleWait;
 
 use super::RestoreTarget;
 use crate::cluster::Refusal;
@@ -86,9 +85,21 @@ pub(super) async fn restore_limits(target: &RestoreTarget, plan: TenantLimitsRes
     Ok(())
 }
 
-/// Makes consumers skip at once what the backup's cluster had long hidden, and nothing that may have been a mistake there.
-pub(super) async fn restore_waits(target: &RestoreTarget, waits: Option<&[RuleWait]>) -> Result<()> {
-    let Some(waits) = waits else { return target.step(RestoreStep::Waits(None)).await.map(drop) };
+/// Makes consumers skip at once what the backup's cluster had long hidden, and nothing that may have been a mistake there. A `merge` ends
+/// no wait, because the rules are new to the cluster's own records.
+pub(super) async fn restore_waits(target: &RestoreTarget, saved: Option<&BackupAccess>, merge: bool) -> Result<()> {
+    if merge && saved.is_some_and(|saved| saved.tenants.values().any(|it| it.retention_seconds.is_some())) {
+        eprintln!(
+            "warning: the retention of the backup's tenants also hides this cluster's own records; see `millpond tenant list`. If it is \
+             new here, Kafka's consumers get what it hides for `retention.free_after`"
+        );
+    }
+    let mut waits = match saved.and_then(|saved| saved.waits.clone()) {
+        Some(waits) => waits,
+        None if merge => return Ok(()),
+        None => return target.step(RestoreStep::Waits(None)).await.map(drop),
+    };
+    waits.retain(|wait| !merge || wait.inherited.is_some());
     for batch in waits.chunks(limits::RESTORE_ACCESS_BATCH) {
         target
             .step(RestoreStep::Waits(Some(batch.to_vec())))

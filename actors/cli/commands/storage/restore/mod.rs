@@ -168,7 +168,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     }
     access::restore_limits(&target, limits).await?;
     if progress.origin.is_some() && !progress.limits {
-        access::restore_waits(&target, saved.as_ref().and_then(|saved| saved.waits.as_deref())).await?;
+        access::restore_waits(&target, saved.as_ref(), args.merge).await?;
     }
     progress.limits = true;
     restore_ingest_settings(&target, saved.as_ref(), &mut progress).await?;
