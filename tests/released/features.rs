@@ -218,7 +218,14 @@ async fn a_renamed_copy_that_is_upgraded_before_its_original_takes_no_store_over
     let (dir, node) = (world.dir.path().to_owned(), world.url(1));
     let settings = fs::read_to_string(dir.join("cluster.toml")).unwrap();
     fs::write(dir.join("cluster.toml"), settings.replacen("name = \"", "name = \"staging-", 1)).unwrap();
+    let schedule = "\n[backup]\nurl = 'file:///proc/self/cwd/backup'\nevery = '1h'\n";
+    fs::write(dir.join("cluster.toml"), fs::read_to_string(dir.join("cluster.toml")).unwrap() + schedule).unwrap();
     world.start_node(1).await;
+    wait_until("the scheduled backup is refused", WAIT_TIMEOUT, async || {
+        let report = world.get(1, "/api/v1/backup").await.text();
+        if report.contains("this may be a copy of it") { Ok(()) } else { Err(report) }
+    })
+    .await;
     world.run(&["upgrade", "finish", "--node", &node]).await;
     let refused = world.run_failing(&["backup", "run", "file:///proc/self/cwd/backup", "--node", &node]).await;
     assert!(refused.contains("it belongs to the cluster"), "{refused}");

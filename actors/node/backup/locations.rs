@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState, NotOwned, UndecodableObject, Versioned};
 use millpond_core::config::BackupStoreUrl;
-use millpond_core::id::{NodeId, ShardId};
+use millpond_core::id::{ClusterVersion, NodeId, ShardId};
 use millpond_core::limits::{ACCESS_APPLIED_WITHIN, BACKUP_HOLDERS_DEADLINE, MAINTENANCE_INTERVAL};
 use millpond_core::recovery::description::ClusterDescription;
 use serde::{Deserialize, Serialize};
@@ -91,6 +91,12 @@ impl BackupLocation {
 
     /// Fails unless this cluster owns the store. One that it used before cluster version 11 has no marker, but must have a backup.
     pub(crate) async fn check(&self, context: &NodeContext, store: &BackupStore) -> Result<(), OwnershipError> {
+        check_name(context).await?;
+        self.check_claims(context, store).await
+    }
+
+    /// Like [`Self::check`] for a backup that an operator has asked for, which confirms a new cluster name.
+    pub(super) async fn check_claims(&self, context: &NodeContext, store: &BackupStore) -> Result<(), OwnershipError> {
         let (ownership, config, cluster) =
             (self.ownership(context), context.config(), context.state.cluster().current());
         // All nodes must share the directory of the schedule.
@@ -272,27 +278,40 @@ pub async fn adopt(
     if is_covered { Ok(()) } else { mark(context, url, context.env.node, store).await }
 }
 
-/// Before the upgrade that brings claims, gives the stores to the cluster that the newest backup names, if that is not this one. An
-/// unmarked store would otherwise go to a renamed copy that is upgraded before its original.
-pub(crate) async fn reserve_for_original(context: &NodeContext) -> Result<(), OwnershipError> {
-    let (cluster, known) = (context.current_cluster().await?, all(context)?);
+/// Returns the cluster name in the newest backup, if that is another.
+async fn original_name(context: &NodeContext, known: &[BackupLocation]) -> Option<String> {
     let newest = |location: &BackupLocation| {
-        let (url, id) = (location.url.clone(), cluster.id());
+        let (url, id) = (location.url.clone(), context.state.cluster().current().id());
         timeout(2 * BACKUP_HOLDERS_DEADLINE, async move {
             open_store(context, url, false).await.ok()?.newest(id?).await.ok()?
         })
     };
     let newest = join_all(known.iter().map(newest)).await.into_iter().flatten().flatten().max_by_key(|it| it.began);
-    let Some(original) = newest.filter(|it| it.name != context.config().cluster.name.as_str()) else { return Ok(()) };
+    newest.map(|it| it.name).filter(|name| name != context.config().cluster.name.as_str())
+}
+
+/// Fails if the cluster may be a renamed copy. Before the upgrade that brings claims, only a backup tells.
+pub(crate) async fn check_name(context: &NodeContext) -> Result<(), OwnershipError> {
+    if context.state.cluster().version() >= ClusterVersion::RECOVERY {
+        return Ok(());
+    }
+    original_name(context, &all(context)?).await.map_or(Ok(()), |name| Err(OwnershipError::Renamed { name }))
+}
+
+/// Before that upgrade, gives the stores to the cluster that the newest backup names, if that is not this one. An unmarked store would
+/// otherwise go to a renamed copy that is upgraded before its original.
+pub(crate) async fn reserve_for_original(context: &NodeContext) -> Result<(), OwnershipError> {
+    let (cluster, known) = (context.current_cluster().await?, all(context)?);
+    let Some(original) = original_name(context, &known).await else { return Ok(()) };
     tracing::warn!(
-        name = original.name,
+        name = original,
         "the newest backup has another cluster name, so each store must be adopted or detached"
     );
     for writer in known.iter().flat_map(|it| BackupLocation::of_members(&cluster, &it.url)) {
-        writer.ownership(context).reserve_for(&original.name).await?;
+        writer.ownership(context).reserve_for(&original).await?;
     }
     if context.tier.url().is_some() {
-        Ownership::of_tier(context).reserve_for(&original.name).await?;
+        Ownership::of_tier(context).reserve_for(&original).await?;
     }
     Ok(())
 }

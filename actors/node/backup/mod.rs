@@ -181,7 +181,7 @@ impl Actor for BackupActor {
         match message {
             BackupMessage::Begin { url, is_full, reply } => {
                 // A caller that stopped waiting can find the backup in this node's backup status.
-                let _ = reply.send(self.begin(url, None, is_full));
+                let _ = reply.send(self.begin(url, None, is_full, false));
             }
             BackupMessage::Tick => self.tick(),
             BackupMessage::NewestLoaded(outcome) => self.on_newest_loaded(outcome),
@@ -196,7 +196,13 @@ impl BackupActor {
         &self.backups.context
     }
 
-    fn begin(&mut self, url: BackupStoreUrl, keep: Option<u64>, is_full: bool) -> Result<String, BeginBackupError> {
+    fn begin(
+        &mut self,
+        url: BackupStoreUrl,
+        keep: Option<u64>,
+        is_full: bool,
+        is_scheduled: bool,
+    ) -> Result<String, BeginBackupError> {
         if let Some(running) = &self.running {
             return Err(BeginBackupError::AlreadyRunning(running.job.id.clone()));
         }
@@ -204,8 +210,14 @@ impl BackupActor {
         let cluster = context.state.cluster().current().id().ok_or(BeginBackupError::NotFormed)?;
         let began = context.now();
         let random = u32::try_from(context.env.random.next_u64() >> 32).expect("the upper half of a u64 fits in a u32");
-        let job =
-            BackupJob { id: backup_id(&timestamp::format(began), random), cluster, url: url.clone(), began, is_full };
+        let job = BackupJob {
+            id: backup_id(&timestamp::format(began), random),
+            cluster,
+            url: url.clone(),
+            began,
+            is_full,
+            is_scheduled,
+        };
         let progress = BackupProgress::new(Arc::clone(&self.backups.report), context.state.shards().count());
         let (id, counts) = (job.id.clone(), progress.total());
         tracing::info!(%id, %url, "backup started");
@@ -284,7 +296,7 @@ impl BackupActor {
                 if age.is_none_or(|age| age >= schedule.every.0) {
                     let keep = context.settings().is_schedule_settled().then_some(schedule.keep);
                     // Starting fails only if another backup is running. The next tick checks the schedule again.
-                    let _ = self.begin(schedule.url.clone(), keep, false);
+                    let _ = self.begin(schedule.url.clone(), keep, false, true);
                 }
             }
         }

@@ -106,6 +106,7 @@ pub(super) struct BackupJob {
     pub(super) began: i64,
     /// Whether it reuses no object.
     pub(super) is_full: bool,
+    pub(super) is_scheduled: bool,
 }
 
 /// Tracks a backup's progress per shard and publishes the totals in the node's backup status.
@@ -162,6 +163,9 @@ pub(super) async fn run(
             return Err(BackupRunError::Behind);
         }
         follow_metadata(context).await?;
+        if job.is_scheduled {
+            locations::check_name(context).await?;
+        }
         let mut manifest = BackupManifest {
             id: job.id.clone(),
             cluster: job.cluster.0,
@@ -179,7 +183,7 @@ pub(super) async fn run(
             let cluster = context.current_cluster().await.map_err(|_| BackupRunError::Behind)?;
             let (version, requests) = deletes::requests_of(&cluster).map_err(BackupRunError::Deletes)?;
             manifest.deletes = Some(DeletesAtBackup::of(version, &requests));
-            location.check(context, store).await?;
+            location.check_claims(context, store).await?;
             location.ownership(context).check_encryption(store.markers()).await?;
             // The announcement comes first, so that a mistyped URL is not recorded and cannot delay delete requests.
             store.announce(&manifest).await?;
@@ -204,7 +208,7 @@ pub(super) async fn run(
         // The version is read last, because the upgrade may have been finished before some of the segments were sealed.
         let version = context.state.cluster().version();
         if is_announced {
-            location.check(context, store).await?;
+            location.check_claims(context, store).await?;
             deletes::save_in(context, store).await.map_err(BackupRunError::Deletes)?;
         } else if version >= ClusterVersion::TIERING {
             return Err(upgraded_meanwhile());

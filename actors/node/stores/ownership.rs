@@ -52,6 +52,11 @@ pub enum OwnershipError {
         "nothing is changed in {url}: another cluster has used it without encryption, and this node's key would lock that one out. Use another URL. If that cluster is gone or has this key, run `millpond store adopt {url}`"
     )]
     Plaintext { url: String },
+    #[error(
+        "nothing is removed from the stores: the newest backup is of the cluster `{}`, so this may be a copy of it. If that cluster was only renamed, run `millpond backup run`",
+        name.escape_debug()
+    )]
+    Renamed { name: String },
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]

@@ -17,6 +17,7 @@ use millpond_core::storage::tier;
 use tokio::time::{Instant, timeout};
 
 use super::describer::Destination;
+use crate::backup::locations::check_name;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
@@ -70,9 +71,10 @@ impl StorageHandle {
                 JobError::Store(error)
             }
             OwnershipError::Catalogue(_) | OwnershipError::Unreachable(_) => JobError::waiting(error),
-            OwnershipError::NotOwned { .. } | OwnershipError::Plaintext { .. } | OwnershipError::Undecodable(_) => {
-                JobError::failed(error)
-            }
+            OwnershipError::NotOwned { .. }
+            | OwnershipError::Plaintext { .. }
+            | OwnershipError::Renamed { .. }
+            | OwnershipError::Undecodable(_) => JobError::failed(error),
         })
     }
 
@@ -274,6 +276,9 @@ impl Sweeper {
 
         self.describe(worker, barrier, &view).await?;
         worker.own_tier(if due.is_empty() && held.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
+        if !due.is_empty() {
+            check_name(worker.context()).await.map_err(JobError::failed)?;
+        }
         for orphan in due.keys() {
             store.delete(shard, orphan).await?;
         }
