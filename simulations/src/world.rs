@@ -220,9 +220,7 @@ impl Simulation {
         if let Some(alerting) = alerting {
             self.finish_alerts(&alerting).await;
         }
-        if case.older_version.is_some() && case.knobs.storage.is_some() {
-            self.end_waits().await;
-        }
+        self.end_waits(case).await;
         self.finish_storage(tier, erasure.as_deref()).await;
         let content = self.read_final_content().await;
         self.workload.resolve_tail_filters();

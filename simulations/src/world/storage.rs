@@ -17,6 +17,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::Simulation;
+use crate::case::SimulationCase;
 use crate::case::{OperatorAction, TierKnobs};
 use crate::client::{call, escape, get};
 use crate::erasure::Erasure;
@@ -50,7 +51,10 @@ impl Simulation {
     }
 
     /// After an upgrade, a shorter `free_after` than the default waits for a day, which no run lasts. This stands in for that day.
-    pub(super) async fn end_waits(&self) {
+    pub(super) async fn end_waits(&self, case: &SimulationCase) {
+        if case.older_version.is_none() || case.knobs.storage.is_none() {
+            return;
+        }
         self.wait_for("waits", async || {
             let cluster = membership::latest(&self.nodes);
             let up = self

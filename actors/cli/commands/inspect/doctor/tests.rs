@@ -77,6 +77,10 @@ fn set_metrics(seen: &mut Observations, lines: &str) {
     node(seen).metrics.insert_str(0, &format!("{lines}\n"));
 }
 
+fn last_backup(seen: &mut Observations) -> &mut EndedBackupReport {
+    node(seen).status.backup.last.get_or_insert_default()
+}
+
 fn tier(seen: &mut Observations) -> &mut TierReport {
     let tier = TierReport { url: String::new(), ignored_url: None, error: None, missing_objects: 0, oldest_due: None };
     node(seen).status.storage.as_mut().unwrap().tier.insert(tier)
@@ -142,14 +146,8 @@ fn each_fault_gives_one_finding_that_links_to_a_section_of_the_manual() {
         ("error certificates", |seen| set_metrics(seen, "millpond_certificate_expires_seconds 1700000000")),
         ("warning security", |seen| set_metrics(seen, "millpond_insecure 1")),
         ("error backups", |seen| seen.now += 2 * HOUR),
-        ("warning backups", |seen| {
-            node(seen).status.backup.last =
-                Some(EndedBackupReport { error: Some("denied".to_owned()), ..EndedBackupReport::default() });
-        }),
-        ("warning backups", |seen| {
-            node(seen).status.backup.last =
-                Some(EndedBackupReport { cleanup_error: Some("damaged".to_owned()), ..EndedBackupReport::default() });
-        }),
+        ("warning backups", |seen| last_backup(seen).error = Some("denied".to_owned())),
+        ("warning backups", |seen| last_backup(seen).cleanup_error = Some("damaged".to_owned())),
         ("warning backups", |seen| {
             seen.nodes.values_mut().flatten().for_each(|node| node.status.backup = BackupReport::default());
         }),

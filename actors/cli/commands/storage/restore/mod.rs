@@ -163,15 +163,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Some(saved) => access::plan(&nodes, saved, args.other_retention).await?,
         None => TenantLimitsRestorePlan::default(),
     };
-    if !progress.finished {
-        target.step(RestoreStep::Begin).await?;
-    }
-    access::restore_limits(&target, limits).await?;
-    if progress.origin.is_some() && !progress.limits {
-        access::restore_waits(&target, saved.as_ref(), args.merge).await?;
-    }
-    progress.limits = true;
-    restore_ingest_settings(&target, saved.as_ref(), &mut progress).await?;
+    restore_settings(&target, saved.as_ref(), limits, args.merge, &mut progress).await?;
     target.save_progress(&store, &progress).await?;
     if progress.finished {
         let rest = describe_rest(&progress, saved.as_ref());
@@ -232,11 +224,22 @@ async fn finish(
     Ok(())
 }
 
-async fn restore_ingest_settings(
+/// Restores what must be in place before the first record.
+async fn restore_settings(
     target: &RestoreTarget,
     saved: Option<&BackupAccess>,
+    limits: TenantLimitsRestorePlan,
+    merge: bool,
     progress: &mut RestoreProgress,
 ) -> Result<()> {
+    if !progress.finished {
+        target.step(RestoreStep::Begin).await?;
+    }
+    access::restore_limits(target, limits).await?;
+    if progress.origin.is_some() && !progress.limits {
+        access::restore_waits(target, saved, merge).await?;
+    }
+    progress.limits = true;
     let Some(saved) = saved else { return Ok(()) };
     if !saved.pipelines.is_empty() && !progress.pipelines {
         pipelines::restore(target, &saved.pipelines).await?;
