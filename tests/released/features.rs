@@ -226,6 +226,10 @@ async fn a_renamed_copy_that_is_upgraded_before_its_original_takes_no_store_over
         if report.contains("this may be a copy of it") { Ok(()) } else { Err(report) }
     })
     .await;
+    world.run(&["backup", "run", "file:///proc/self/cwd/staging", "--node", &node]).await;
+    fs::rename(dir.join("backup"), dir.join("share")).unwrap();
+    assert!(world.run_failing(&["upgrade", "finish", "--node", &node]).await.contains("unreadable or empty"));
+    fs::rename(dir.join("share"), dir.join("backup")).unwrap();
     world.run(&["upgrade", "finish", "--node", &node]).await;
     let refused = world.run_failing(&["backup", "run", "file:///proc/self/cwd/backup", "--node", &node]).await;
     assert!(refused.contains("it belongs to the cluster"), "{refused}");

@@ -91,7 +91,7 @@ impl BackupLocation {
 
     /// Fails unless this cluster owns the store. One that it used before cluster version 11 has no marker, but must have a backup.
     pub(crate) async fn check(&self, context: &NodeContext, store: &BackupStore) -> Result<(), OwnershipError> {
-        check_name(context).await?;
+        check_name(context, false).await?;
         self.check_claims(context, store).await
     }
 
@@ -278,31 +278,47 @@ pub async fn adopt(
     if is_covered { Ok(()) } else { mark(context, url, context.env.node, store).await }
 }
 
-/// Returns the cluster name in the newest backup, if that is another.
-async fn original_name(context: &NodeContext, known: &[BackupLocation]) -> Option<String> {
-    let newest = |location: &BackupLocation| {
-        let (url, id) = (location.url.clone(), context.state.cluster().current().id());
-        timeout(2 * BACKUP_HOLDERS_DEADLINE, async move {
-            open_store(context, url, false).await.ok()?.newest(id?).await.ok()?
-        })
+/// Returns the cluster name in a store's newest backup, if that is another. With `needs_proof`, a store that this node has used must respond.
+async fn original_name(
+    context: &NodeContext,
+    known: &[BackupLocation],
+    needs_proof: bool,
+) -> Result<Option<String>, OwnershipError> {
+    let (cluster, config) = (context.state.cluster().current().id(), context.config());
+    let look = async |location: &BackupLocation| {
+        let store = open_store(context, location.url.clone(), false).await.ok()?;
+        let newest = store.newest(cluster?).await.ok()?.map(|manifest| manifest.name);
+        (newest.is_some() || !store.is_unused().await.ok()?).then_some(newest)
     };
-    let newest = join_all(known.iter().map(newest)).await.into_iter().flatten().flatten().max_by_key(|it| it.began);
-    newest.map(|it| it.name).filter(|name| name != context.config().cluster.name.as_str())
+    let looks = known.iter().map(|location| timeout(2 * BACKUP_HOLDERS_DEADLINE, look(location))).collect::<Vec<_>>();
+    let mut unread = None;
+    for (location, found) in known.iter().zip(join_all(looks).await) {
+        match found.ok().flatten() {
+            Some(Some(name)) if name != config.cluster.name.as_str() => return Ok(Some(name)),
+            None if needs_proof && location.is_recorded(context) && location.other_writer(context).is_none() => {
+                unread = Some(OwnershipError::Unconfirmed { url: location.url.to_string() });
+            }
+            Some(_) | None => {}
+        }
+    }
+    unread.map_or(Ok(None), Err)
 }
 
 /// Fails if the cluster may be a renamed copy. Before the upgrade that brings claims, only a backup tells.
-pub(crate) async fn check_name(context: &NodeContext) -> Result<(), OwnershipError> {
+pub(crate) async fn check_name(context: &NodeContext, needs_proof: bool) -> Result<(), OwnershipError> {
     if context.state.cluster().version() >= ClusterVersion::RECOVERY {
         return Ok(());
     }
-    original_name(context, &all(context)?).await.map_or(Ok(()), |name| Err(OwnershipError::Renamed { name }))
+    original_name(context, &all(context)?, needs_proof)
+        .await?
+        .map_or(Ok(()), |name| Err(OwnershipError::Renamed { name }))
 }
 
 /// Before that upgrade, gives the stores to the cluster that the newest backup names, if that is not this one. An unmarked store would
 /// otherwise go to a renamed copy that is upgraded before its original.
 pub(crate) async fn reserve_for_original(context: &NodeContext) -> Result<(), OwnershipError> {
     let (cluster, known) = (context.current_cluster().await?, all(context)?);
-    let Some(original) = original_name(context, &known).await else { return Ok(()) };
+    let Some(original) = original_name(context, &known, true).await? else { return Ok(()) };
     tracing::warn!(
         name = original,
         "the newest backup has another cluster name, so each store must be adopted or detached"

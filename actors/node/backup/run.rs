@@ -164,7 +164,7 @@ pub(super) async fn run(
         }
         follow_metadata(context).await?;
         if job.is_scheduled {
-            locations::check_name(context).await?;
+            locations::check_name(context, false).await?;
         }
         let mut manifest = BackupManifest {
             id: job.id.clone(),

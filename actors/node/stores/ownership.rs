@@ -53,10 +53,14 @@ pub enum OwnershipError {
     )]
     Plaintext { url: String },
     #[error(
-        "nothing is removed from the stores: the newest backup is of the cluster `{}`, so this may be a copy of it. If that cluster was only renamed, run `millpond backup run`",
+        "nothing is removed from the stores: the newest backup is of the cluster `{}`, so this may be a copy of it. Run `millpond upgrade finish`, and then detach each store in a copy, or adopt each after a renaming",
         name.escape_debug()
     )]
     Renamed { name: String },
+    #[error(
+        "the backup store {url} is unreadable or empty, and until the upgrade is finished only it tells this cluster from a copy. Mount the right one. If it is gone for good, run `millpond backup forget {url}`"
+    )]
+    Unconfirmed { url: String },
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]

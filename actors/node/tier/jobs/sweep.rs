@@ -74,6 +74,7 @@ impl StorageHandle {
             OwnershipError::NotOwned { .. }
             | OwnershipError::Plaintext { .. }
             | OwnershipError::Renamed { .. }
+            | OwnershipError::Unconfirmed { .. }
             | OwnershipError::Undecodable(_) => JobError::failed(error),
         })
     }
@@ -277,7 +278,7 @@ impl Sweeper {
         self.describe(worker, barrier, &view).await?;
         worker.own_tier(if due.is_empty() && held.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
         if !due.is_empty() {
-            check_name(worker.context()).await.map_err(JobError::failed)?;
+            check_name(worker.context(), true).await.map_err(JobError::failed)?;
         }
         for orphan in due.keys() {
             store.delete(shard, orphan).await?;
