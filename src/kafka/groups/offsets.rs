@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::{Effect, GroupId};
 use crate::api::groups::{CommittedOffset, GroupRequest, GroupResponse};
 use crate::error::ErrorCode;
+use crate::offset_base::OffsetBase;
 use crate::topic::{check_name, object_name, tenant_prefix};
 use crate::wire::{Topics, map_topics};
 
@@ -58,9 +59,11 @@ impl GroupOffsets {
     }
 
     /// Returns a group of an earlier cluster at the start of every partition. Without offsets, most clients would skip to the end.
-    pub fn at_start(saved: &SavedGroup, shards: u32, now: i64) -> Self {
+    pub fn at_start(saved: &SavedGroup, shards: u32, base: OffsetBase, now: i64) -> Self {
         let SavedGroup { tenant, name, selector, topics } = saved.clone();
-        let start = || (0..).zip((0..shards).map(|_| CommittedOffset(0, String::new()))).collect();
+        // Any offset below the base would do, but this one takes as many bytes as the later ones, so the limits count the group in full.
+        let offset = CommittedOffset(base.0.saturating_sub(1).cast_signed(), String::new());
+        let start = || (0..).zip((0..shards).map(|_| offset.clone())).collect();
         let topics = topics.into_iter().map(|topic| (topic, start())).collect();
         Self { group: GroupId { tenant, name, selector }, used_at: now, topics }
     }

@@ -116,6 +116,9 @@ pub(super) async fn restore_waits(target: &RestoreTarget, saved: Option<&BackupA
 }
 
 pub(super) async fn restore_groups(target: &RestoreTarget, groups: &[SavedGroup]) -> Result<()> {
+    if !groups.is_empty() {
+        eprintln!("restoring {}", pluralize(groups.len() as u64, "consumer groups"));
+    }
     for batch in groups.chunks(limits::RESTORE_ACCESS_BATCH) {
         let report = target.step(RestoreStep::Groups(batch.to_vec())).await.context("restoring consumer groups")?;
         for (name, why) in report.context(UNSUPPORTED_VERSION)?.refused {
