@@ -22,6 +22,7 @@ pub mod consensus;
 pub mod health;
 pub mod link;
 pub mod recovery;
+pub mod rule_record;
 
 pub use millpond_base::{
     access, class, compaction, consumer, deletion, entry, id, label, level, limits, matcher, memory, mutant, random,

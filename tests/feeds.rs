@@ -86,7 +86,6 @@ async fn a_feed_has_the_records_of_every_protocol_and_comes_back_from_a_backup()
     let start = member.list_offset("errors", 0, -2).await.unwrap();
     assert_eq!(member.committed("billing", "errors", 0).await.unwrap(), start, "Sarama skips from below the start");
     let topics = show(&world, 1, "billing").await.groups.remove(0).topics;
-    assert!(topics[1].partitions[0].committed > Some(u32::MAX.into()), "a short offset would escape the limits");
     assert_eq!(
         Vec::from_iter(topics.iter().map(|it| (&*it.name, &it.lag))),
         [("early", &counted(0)), ("errors", &counted(2))]

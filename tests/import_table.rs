@@ -17,12 +17,14 @@ const CORE: &[Rule] = &[
     ("health", ""),
     ("lib", ""),
     ("link", ""),
+    ("rule_record", ""),
     ("recovery", "backup consensus"),
 ];
 
 /// The modules of `src/base/`.
 const BASE: &[Rule] = &[
     ("class", ""),
+    ("consumer", ""),
     ("id", ""),
     ("label", ""),
     ("level", ""),

@@ -17,6 +17,7 @@ use millpond_core::limits;
 use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
 use millpond_core::recovery::{InheritedDelete, resume_offset};
 use millpond_core::retention::AcceptedRetention;
+use millpond_core::rule_record::continue_waits;
 use millpond_core::shard::first_local;
 use millpond_store::{Profile, Store, StoreError, StoreOptions};
 
@@ -24,7 +25,6 @@ use super::staging::{self, Staging};
 use super::survivor::Survivor;
 use super::{InterruptedRecovery, RecoveryError};
 use crate::backup::locations::origin_command;
-use crate::context::settled::continue_waits;
 use crate::metadata::StoredIdentity;
 use crate::runtime::supervision::ActorError;
 use crate::stores::ownership::marked_tiers;
@@ -180,13 +180,13 @@ impl AttachPlan {
         changes.extend(old.former_tiers.iter().filter_map(|url| FormerTier::at(url.clone()).record(empty)));
         let stores = old.backup_stores.iter().cloned().flat_map(BackupStoreUrl::try_from);
         changes.extend(stores.map(|url| origin_command(url, self.config.cluster.name.as_str())));
-        // An earlier attachment of this tier has resumed at the same offset.
-        let base = OffsetBase::above(old.offset_base.of_message(resumed.0), newest.unwrap_or(now), now);
-        changes.extend(base.raise(empty)?);
-        let groups = old.groups.iter().map(|group| GroupOffsets::at_start(group, old.shards, base, now));
+        let groups = old.groups.iter().map(|group| GroupOffsets::at_start(group, old.shards, now));
         changes.extend(groups.map(|offsets| ClusterCommand::create_object(&offsets.group.object_name(), &offsets)));
         changes.extend(continue_waits(empty, &old.waits, now));
         changes.push(RepeatedOffsets(Some(recovery.ends.clone())).store(empty));
+        // An earlier attachment of this tier has resumed at the same offset.
+        changes
+            .extend(OffsetBase::above(old.offset_base.of_message(resumed.0), newest.unwrap_or(now), now).raise(empty)?);
         let entry = self.config.cluster.node(node);
         let zone = entry.and_then(|entry| entry.zone.as_ref()).map(|zone| zone.as_str().to_owned());
         let address = entry.map(|entry| entry.peer.to_string());

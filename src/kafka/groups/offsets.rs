@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use super::{Effect, GroupId};
 use crate::api::groups::{CommittedOffset, GroupRequest, GroupResponse};
 use crate::error::ErrorCode;
-use crate::offset_base::OffsetBase;
 use crate::topic::{check_name, object_name, tenant_prefix};
 use crate::wire::{Topics, map_topics};
 
@@ -59,11 +58,10 @@ impl GroupOffsets {
     }
 
     /// Returns a group of an earlier cluster at the start of every partition. Without offsets, most clients would skip to the end.
-    pub fn at_start(saved: &SavedGroup, shards: u32, base: OffsetBase, now: i64) -> Self {
+    pub fn at_start(saved: &SavedGroup, shards: u32, now: i64) -> Self {
         let SavedGroup { tenant, name, selector, topics } = saved.clone();
-        // Any offset below the base would do, but this one takes as many bytes as the later ones, so the limits count the group in full.
-        let offset = CommittedOffset(base.0.saturating_sub(1).cast_signed(), String::new());
-        let start = || (0..).zip((0..shards).map(|_| offset.clone())).collect();
+        // The text takes the bytes that later offsets will, so the limits count the group in full.
+        let start = || (0..).zip((0..shards).map(|_| CommittedOffset(0, "restored".to_owned()))).collect();
         let topics = topics.into_iter().map(|topic| (topic, start())).collect();
         Self { group: GroupId { tenant, name, selector }, used_at: now, topics }
     }
@@ -315,5 +313,24 @@ fn failed(response: GroupResponse, error: ErrorCode) -> GroupResponse {
         GroupResponse::Offsets(error, map_topics(topics, |_, (partition, _)| (partition, None)))
     } else {
         GroupResponse::Heartbeat(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restored_group_takes_as_many_bytes_as_after_its_commits() {
+        let saved =
+            SavedGroup { tenant: "t".into(), name: "g".into(), selector: String::new(), topics: vec!["a".into()] };
+        let restored = GroupOffsets::at_start(&saved, 16, 0);
+        let mut committed = restored.clone();
+        committed
+            .topics
+            .values_mut()
+            .flatten()
+            .for_each(|(_, offset)| *offset = CommittedOffset(1 << 50, String::new()));
+        assert!(restored.encode().len() >= committed.encode().len());
     }
 }

@@ -20,7 +20,7 @@ use millpond_core::config::BackupStoreUrl;
 use millpond_core::consumer::SavedGroup;
 use millpond_core::id::{ClusterId, ClusterVersion, NodeId, ShardId};
 use millpond_core::kafka::groups::GroupOffsets;
-use millpond_core::kafka::offset_base::{OffsetBase, RepeatedOffsets};
+use millpond_core::kafka::offset_base::RepeatedOffsets;
 use millpond_core::limits;
 use tokio::time::timeout;
 
@@ -261,9 +261,8 @@ async fn add_groups(
 ) -> Result<(), RequestError> {
     check_batch(groups.len())?;
     let cluster = upgraded_cluster(context, ClusterVersion::RECOVERY, "restored consumer groups").await?;
-    let base = OffsetBase::of(cluster.catalogue()).map_err(unavailable)?;
     for saved in groups {
-        let offsets = GroupOffsets::at_start(saved, cluster.total_shards(), base, context.now());
+        let offsets = GroupOffsets::at_start(saved, cluster.total_shards(), context.now());
         if kafka.restore_group(offsets).await.map_err(unavailable)? == GroupChange::NoRoom {
             let why = "its offsets exceed the limits, so free room with `millpond group delete`, and start it with `auto.offset.reset=earliest`";
             report.refused.insert(format!("{}/{}", saved.tenant, saved.name), why.to_owned());

@@ -181,7 +181,6 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     } else {
         // Of two that begin at once, at least one sees the other's progress now.
         target.check_alone(&store, &progress, true).await?;
-        access::restore_groups(&target, saved.as_ref().map_or(&[], |saved| &saved.groups)).await?;
         progress =
             records::restore(&store, &target, &manifest, progress, deletions.into(), args.accept_data_loss).await?;
         let at_end = Requests::read(&store, &manifest, &target).await?;
@@ -249,6 +248,10 @@ async fn restore_settings(
     if !saved.feeds.is_empty() && !progress.feeds {
         feeds::restore(target, &saved.feeds).await?;
         progress.feeds = true;
+    }
+    // Saving the progress raises all offsets, which rewinds a group that has started before this.
+    if progress.origin.is_some() && !progress.finished {
+        access::restore_groups(target, &saved.groups).await?;
     }
     Ok(())
 }
