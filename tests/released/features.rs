@@ -227,8 +227,12 @@ async fn a_renamed_copy_that_is_upgraded_before_its_original_takes_no_store_over
     })
     .await;
     world.run(&["backup", "run", "file:///proc/self/cwd/staging", "--node", &node]).await;
+    let forget = ["backup", "forget", "file:///proc/self/cwd/backup", "--node", &node];
+    assert!(world.run_failing(&forget).await.contains("this may be a copy of it"));
     fs::rename(dir.join("backup"), dir.join("share")).unwrap();
-    assert!(world.run_failing(&["upgrade", "finish", "--node", &node]).await.contains("unreadable or empty"));
+    fs::create_dir(dir.join("backup")).unwrap();
+    let refused = world.run_failing(&["backup", "run", "file:///proc/self/cwd/backup", "--node", &node]).await;
+    assert!(refused.contains("unreadable or empty"), "{refused}");
     fs::rename(dir.join("share"), dir.join("backup")).unwrap();
     world.run(&["upgrade", "finish", "--node", &node]).await;
     let refused = world.run_failing(&["backup", "run", "file:///proc/self/cwd/backup", "--node", &node]).await;

@@ -8,7 +8,9 @@ use futures_util::future::join_all;
 use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState, NotOwned, UndecodableObject, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ClusterVersion, NodeId, ShardId};
-use millpond_core::limits::{ACCESS_APPLIED_WITHIN, BACKUP_HOLDERS_DEADLINE, MAINTENANCE_INTERVAL};
+use millpond_core::limits::{
+    ACCESS_APPLIED_WITHIN, BACKUP_DELETES_DEADLINE, BACKUP_HOLDERS_DEADLINE, MAINTENANCE_INTERVAL,
+};
 use millpond_core::recovery::description::ClusterDescription;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -91,7 +93,7 @@ impl BackupLocation {
 
     /// Fails unless this cluster owns the store. One that it used before cluster version 11 has no marker, but must have a backup.
     pub(crate) async fn check(&self, context: &NodeContext, store: &BackupStore) -> Result<(), OwnershipError> {
-        check_name(context, false).await?;
+        check_name(context, |location| location == self).await?;
         self.check_claims(context, store).await
     }
 
@@ -108,6 +110,9 @@ impl BackupLocation {
                 && recorded_urls(&cluster)?.iter().any(|url| url.is(self.url.as_str()));
         if let Some(origin) = origins.into_iter().find(|origin| origin.value.owner != config.cluster.name.as_str()) {
             return Err(ownership.refusal(NotOwned::OtherName(origin.value.owner)));
+        }
+        if !ownership.is_supported() && self.is_recorded(context) && store.is_blank().await? {
+            return Err(OwnershipError::Unconfirmed { url: self.url.to_string() });
         }
         let has_marked = |node: &NodeId| !Self::new(&self.url, *node).ownership(context).lacks_marker();
         let is_marked_by_other = is_scheduled && ownership.lacks_marker() && cluster.members().keys().any(has_marked);
@@ -215,6 +220,8 @@ pub(super) async fn await_description(context: &NodeContext, url: &BackupStoreUr
 /// Stops saving delete requests in a store, until the next backup to it. Returns false if it is not recorded.
 pub async fn forget(context: &NodeContext, url: &BackupStoreUrl) -> Result<bool, OwnershipError> {
     let cluster = context.current_cluster().await?;
+    // The store may be all that shows this cluster to be a copy.
+    check_name(context, |_| false).await?;
     let (mut locations, origins) = (recorded(&cluster)?, origins(&cluster, url)?);
     locations.retain(|location| url.is(location.value.url.as_str()));
     let is_known = !locations.is_empty() || !origins.is_empty();
@@ -278,26 +285,26 @@ pub async fn adopt(
     if is_covered { Ok(()) } else { mark(context, url, context.env.node, store).await }
 }
 
-/// Returns the cluster name in a store's newest backup, if that is another. With `needs_proof`, a store that this node has used must respond.
+/// Returns the cluster name in a store's newest backup, if that is another. A recorded store that is `needed` must not be unreadable or empty.
 async fn original_name(
     context: &NodeContext,
     known: &[BackupLocation],
-    needs_proof: bool,
+    needed: impl Fn(&BackupLocation) -> bool,
 ) -> Result<Option<String>, OwnershipError> {
     let (cluster, config) = (context.state.cluster().current().id(), context.config());
-    let look = async |location: &BackupLocation| {
-        let store = open_store(context, location.url.clone(), false).await.ok()?;
+    let needed = |it: &BackupLocation| needed(it) && it.is_recorded(context) && it.other_writer(context).is_none();
+    let read = async |url| {
+        let store = open_store(context, url, false).await.ok()?;
         let newest = store.newest(cluster?).await.ok()?.map(|manifest| manifest.name);
-        (newest.is_some() || !store.is_unused().await.ok()?).then_some(newest)
+        (newest.is_some() || !store.is_blank().await.ok()?).then_some(newest)
     };
-    let looks = known.iter().map(|location| timeout(2 * BACKUP_HOLDERS_DEADLINE, look(location))).collect::<Vec<_>>();
+    let deadline = |it| if needed(it) { BACKUP_DELETES_DEADLINE } else { 2 * BACKUP_HOLDERS_DEADLINE };
+    let reads: Vec<_> = known.iter().map(|it| timeout(deadline(it), read(it.url.clone()))).collect();
     let mut unread = None;
-    for (location, found) in known.iter().zip(join_all(looks).await) {
+    for (location, found) in known.iter().zip(join_all(reads).await) {
         match found.ok().flatten() {
             Some(Some(name)) if name != config.cluster.name.as_str() => return Ok(Some(name)),
-            None if needs_proof && location.is_recorded(context) && location.other_writer(context).is_none() => {
-                unread = Some(OwnershipError::Unconfirmed { url: location.url.to_string() });
-            }
+            None if needed(location) => unread = Some(OwnershipError::Unconfirmed { url: location.url.to_string() }),
             Some(_) | None => {}
         }
     }
@@ -305,20 +312,22 @@ async fn original_name(
 }
 
 /// Fails if the cluster may be a renamed copy. Before the upgrade that brings claims, only a backup tells.
-pub(crate) async fn check_name(context: &NodeContext, needs_proof: bool) -> Result<(), OwnershipError> {
+pub(crate) async fn check_name(
+    context: &NodeContext,
+    needed: impl Fn(&BackupLocation) -> bool,
+) -> Result<(), OwnershipError> {
     if context.state.cluster().version() >= ClusterVersion::RECOVERY {
         return Ok(());
     }
-    original_name(context, &all(context)?, needs_proof)
-        .await?
-        .map_or(Ok(()), |name| Err(OwnershipError::Renamed { name }))
+    original_name(context, &all(context)?, needed).await?.map_or(Ok(()), |name| Err(OwnershipError::Renamed { name }))
 }
 
 /// Before that upgrade, gives the stores to the cluster that the newest backup names, if that is not this one. An unmarked store would
 /// otherwise go to a renamed copy that is upgraded before its original.
 pub(crate) async fn reserve_for_original(context: &NodeContext) -> Result<(), OwnershipError> {
     let (cluster, known) = (context.current_cluster().await?, all(context)?);
-    let Some(original) = original_name(context, &known, true).await? else { return Ok(()) };
+    // A directory that was used once may be long gone, and must not fail an upgrade.
+    let Some(original) = original_name(context, &known, |_| false).await? else { return Ok(()) };
     tracing::warn!(
         name = original,
         "the newest backup has another cluster name, so each store must be adopted or detached"

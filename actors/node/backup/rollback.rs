@@ -40,7 +40,7 @@ pub(crate) async fn check(context: &NodeContext, needs_proof: bool) -> Outcome {
     let is_upgraded = Ownership::of_tier(context).is_supported();
     let needs_proof = needs_proof && is_upgraded;
     check_adopted(context)?;
-    locations::check_name(context, true).await?;
+    locations::check_name(context, |_| true).await?;
     let mut checks: Vec<BoxFuture<'_, Outcome>> = Vec::new();
     if let Some(url) = context.tier.recorded_url() {
         let check = async {

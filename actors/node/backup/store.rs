@@ -160,6 +160,13 @@ impl BackupStore {
         Ok(true)
     }
 
+    /// Like [`Self::is_unused`], but false also for a store without a marker whose backups have all failed or been deleted.
+    pub async fn is_blank(&self) -> Result<bool, StoreError> {
+        Ok(self.is_unused().await?
+            && self.objects.list(RETIRED).await?.is_empty()
+            && self.objects.list(RUNNING).await?.is_empty())
+    }
+
     fn store_error(&self, name: &str, error: StoreError) -> BackupStoreError {
         let name = name.to_owned();
         match error.kind() {

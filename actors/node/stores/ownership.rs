@@ -58,7 +58,7 @@ pub enum OwnershipError {
     )]
     Renamed { name: String },
     #[error(
-        "the backup store {url} is unreadable or empty, and until the upgrade is finished only it tells this cluster from a copy. Mount the right one. If it is gone for good, run `millpond backup forget {url}`"
+        "the backup store {url} is unreadable or empty. Mount the right one. If it is gone for good, run `millpond backup forget {url}`, but not in a copy of a cluster, which could then remove records from the original's tier"
     )]
     Unconfirmed { url: String },
     #[error(transparent)]

@@ -278,7 +278,7 @@ impl Sweeper {
         self.describe(worker, barrier, &view).await?;
         worker.own_tier(if due.is_empty() && held.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
         if !due.is_empty() {
-            check_name(worker.context(), true).await.map_err(JobError::failed)?;
+            check_name(worker.context(), |_| true).await.map_err(JobError::failed)?;
         }
         for orphan in due.keys() {
             store.delete(shard, orphan).await?;
