@@ -5,6 +5,7 @@
 //! The shard's description is published first, so it never lists an object that is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use millpond_core::cluster::NotOwned;
 use millpond_core::entry::{RaftPosition, TierEntry, segment_offsets};
@@ -139,6 +140,8 @@ pub(super) struct Sweeper {
     unaccounted: BTreeMap<String, Instant>,
     /// The directories that are kept for an original; see [`Sweeper::hold`].
     held: BTreeSet<String>,
+    /// The wait by which the last sweep kept objects, if it kept any.
+    kept_for: Option<Duration>,
     /// The bundles that were last published.
     described: Option<(Destination, Vec<TierEntry>)>,
 }
@@ -151,7 +154,7 @@ impl Sweeper {
     pub(crate) fn new() -> Self {
         let (due_at, unsettled_until) = (Instant::now(), Instant::now() + limits::TIER_REQUEST_DEADLINE);
         let (listed, unaccounted, held) = Default::default();
-        Self { due_at, unsettled_until, listed, unaccounted, held, described: None }
+        Self { due_at, unsettled_until, listed, unaccounted, held, kept_for: None, described: None }
     }
 
     pub(super) fn note_upload(&mut self, outcome: &Result<TierEntry, JobError>) {
@@ -180,7 +183,8 @@ impl Sweeper {
         }
         let is_known_lost =
             worker.storage.progress.lock().tiers.get(&shard).is_some_and(|status| status.missing_objects > 0);
-        if has_orphans || is_purging || worker.context().tier.take_suspect(shard) && !is_known_lost {
+        let is_shorter = self.kept_for.is_some_and(|delay| worker.context().removal_delay() < delay);
+        if has_orphans || is_purging || is_shorter || worker.context().tier.take_suspect(shard) && !is_known_lost {
             self.due_at = Instant::now();
         }
         if Instant::now() < self.due_at {
@@ -219,19 +223,18 @@ impl Sweeper {
 
     /// Returns until when the orphans that this node has not uploaded are kept for an original.
     ///
-    /// They stay for the notice. A copy's own records make a size limit drop bundles without any change to the settings, so with one they
-    /// stay for the whole wait. An erasure waits only for the notice, and only if retention may have made an orphan.
+    /// If retention may have made one, they stay for the notice. A copy's own records make a size limit drop bundles without any change
+    /// to the settings, so with one they stay for the whole wait, unless an erasure needs them gone.
     fn hold(worker: &Worker, view: &ShardView, orphans: &[String], is_purging: bool) -> Option<Instant> {
-        let (context, notice) = (worker.context(), Self::notice(worker));
-        let settings = &context.config().cluster.retention;
-        if is_purging {
-            let is_dropped = |name: &String| {
-                name.split_once('/').and_then(|(_, file)| segment_offsets(file)).is_some_and(|(_, to)| to < view.first)
-            };
-            return notice.filter(|_| settings.age.is_some() || settings.free || orphans.iter().any(is_dropped));
-        }
-        let left = context.removal_delay().checked_sub(context.state.uptime()).filter(|_| settings.bytes.is_some());
-        notice.max(left.map(|left| Instant::now() + left))
+        let (context, config) = (worker.context(), worker.context().config());
+        let is_dropped = |name: &String| {
+            name.split_once('/').and_then(|(_, file)| segment_offsets(file)).is_some_and(|(_, to)| to < view.first)
+        };
+        let settings = &config.cluster.retention;
+        let may_be_expired = settings.age.is_some() || settings.free || orphans.iter().any(is_dropped);
+        let left = context.removal_delay().checked_sub(context.state.uptime());
+        let waited = left.filter(|_| settings.bytes.is_some() && !is_purging).map(|left| Instant::now() + left);
+        Self::notice(worker).filter(|_| may_be_expired).max(waited)
     }
 
     /// Lists the shard's objects, reports the missing ones, and removes the orphans that are due.
@@ -298,6 +301,7 @@ impl Sweeper {
         let sooner = kept.values().map(|seen| *seen + delay).chain((!is_settled).then_some(self.unsettled_until));
         let sooner = sooner.chain(held_until.filter(|_| !held.is_empty()));
         self.due_at = sooner.fold(Instant::now() + interval, Instant::min);
+        self.kept_for = (!kept.is_empty() || !held.is_empty()).then_some(delay);
         (self.listed, self.unaccounted, self.held) = (tier, kept, held);
         if is_purging && !self.held.is_empty() {
             return Err(JobError::waiting(
