@@ -231,8 +231,10 @@ async fn a_renamed_copy_that_is_upgraded_before_its_original_takes_no_store_over
     assert!(world.run_failing(&forget).await.contains("this may be a copy of it"));
     fs::rename(dir.join("backup"), dir.join("share")).unwrap();
     fs::create_dir(dir.join("backup")).unwrap();
-    let refused = world.run_failing(&["backup", "run", "file:///proc/self/cwd/backup", "--node", &node]).await;
-    assert!(refused.contains("unreadable or empty"), "{refused}");
+    for store in ["file:///proc/self/cwd/backup", "file:///proc/self/cwd/backup/"] {
+        let refused = world.run_failing(&["backup", "run", store, "--node", &node]).await;
+        assert!(refused.contains("unreadable or empty"), "{refused}");
+    }
     fs::rename(dir.join("share"), dir.join("backup")).unwrap();
     world.run(&["upgrade", "finish", "--node", &node]).await;
     let refused = world.run_failing(&["backup", "run", "file:///proc/self/cwd/backup", "--node", &node]).await;

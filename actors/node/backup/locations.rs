@@ -91,9 +91,16 @@ impl BackupLocation {
         recorded(&context.state.cluster().current()).is_ok_and(|all| all.iter().any(|other| other.value == *self))
     }
 
+    /// Like [`Self::is_recorded`] for any spelling of the URL, and for any node if they share the store.
+    fn was_written(&self, context: &NodeContext) -> bool {
+        let is_shared = self.node.is_none() || is_scheduled(context, &self.url);
+        let is_same = |other: &Self| self.url.is(other.url.as_str()) && (is_shared || other.node == self.node);
+        recorded(&context.state.cluster().current()).is_ok_and(|all| all.iter().any(|other| is_same(&other.value)))
+    }
+
     /// Fails unless this cluster owns the store. One that it used before cluster version 11 has no marker, but must have a backup.
     pub(crate) async fn check(&self, context: &NodeContext, store: &BackupStore) -> Result<(), OwnershipError> {
-        check_name(context, |location| location == self).await?;
+        check_name(context, |location| self.url.is(location.url.as_str())).await?;
         self.check_claims(context, store).await
     }
 
@@ -104,14 +111,11 @@ impl BackupLocation {
         // All nodes must share the directory of the schedule.
         let is_scheduled = is_scheduled(context, &self.url);
         let origins = origins(&cluster, &self.url)?;
-        let is_used = self.is_recorded(context)
-            || !origins.is_empty()
-            || (is_scheduled || self.node.is_none())
-                && recorded_urls(&cluster)?.iter().any(|url| url.is(self.url.as_str()));
+        let is_used = !origins.is_empty() || self.was_written(context);
         if let Some(origin) = origins.into_iter().find(|origin| origin.value.owner != config.cluster.name.as_str()) {
             return Err(ownership.refusal(NotOwned::OtherName(origin.value.owner)));
         }
-        if !ownership.is_supported() && self.is_recorded(context) && store.is_blank().await? {
+        if !ownership.is_supported() && self.was_written(context) && store.is_blank().await? {
             return Err(OwnershipError::Unconfirmed { url: self.url.to_string() });
         }
         let has_marked = |node: &NodeId| !Self::new(&self.url, *node).ownership(context).lacks_marker();
@@ -292,7 +296,8 @@ async fn original_name(
     needed: impl Fn(&BackupLocation) -> bool,
 ) -> Result<Option<String>, OwnershipError> {
     let (cluster, config) = (context.state.cluster().current().id(), context.config());
-    let needed = |it: &BackupLocation| needed(it) && it.is_recorded(context) && it.other_writer(context).is_none();
+    let is_here = |it: &BackupLocation| it.other_writer(context).is_none() || is_scheduled(context, &it.url);
+    let needed = |it: &BackupLocation| needed(it) && it.was_written(context) && is_here(it);
     let read = async |url| {
         let store = open_store(context, url, false).await.ok()?;
         let newest = store.newest(cluster?).await.ok()?.map(|manifest| manifest.name);

@@ -164,7 +164,7 @@ pub(super) async fn run(
         }
         follow_metadata(context).await?;
         if job.is_scheduled {
-            locations::check_name(context, |other| *other == location).await?;
+            locations::check_name(context, |other| job.url.is(other.url.as_str())).await?;
         }
         let mut manifest = BackupManifest {
             id: job.id.clone(),
