@@ -23,6 +23,8 @@ use crate::wire::{Topics, map_topics};
 const CHANGE_BYTES: usize = 128;
 /// A group that is in use but has no new offset is stored again after this long, so that it does not expire.
 const REFRESH_AFTER: Duration = Duration::from_secs(24 * 3600);
+/// The text of a restored offset.
+const RESTORED: &str = "restored";
 const UNAVAILABLE: ErrorCode = ErrorCode::CoordinatorNotAvailable;
 
 /// A group in the catalogue.
@@ -61,7 +63,7 @@ impl GroupOffsets {
     pub fn at_start(saved: &SavedGroup, shards: u32, now: i64) -> Self {
         let SavedGroup { tenant, name, selector, topics } = saved.clone();
         // The text takes the bytes that later offsets will, so the limits count the group in full.
-        let start = || (0..).zip((0..shards).map(|_| CommittedOffset(0, "restored".to_owned()))).collect();
+        let start = || (0..).zip((0..shards).map(|_| CommittedOffset(0, RESTORED.to_owned()))).collect();
         let topics = topics.into_iter().map(|topic| (topic, start())).collect();
         Self { group: GroupId { tenant, name, selector }, used_at: now, topics }
     }
@@ -69,7 +71,9 @@ impl GroupOffsets {
     /// Returns an upper bound of the stored size, which does not change as the offsets grow.
     fn weight(&self) -> usize {
         let of_partitions = |partitions: &BTreeMap<i32, CommittedOffset>| {
-            partitions.values().map(|offset| 16 + offset.1.len()).sum::<usize>()
+            let text =
+                |CommittedOffset(offset, text): &_| if *offset == 0 && text == RESTORED { 0 } else { text.len() };
+            partitions.values().map(|offset| 16 + text(offset)).sum::<usize>()
         };
         let topics: usize =
             self.topics.iter().map(|(name, partitions)| 8 + name.len() + of_partitions(partitions)).sum();
@@ -332,5 +336,6 @@ mod tests {
             .flatten()
             .for_each(|(_, offset)| *offset = CommittedOffset(1 << 50, String::new()));
         assert!(restored.encode().len() >= committed.encode().len());
+        assert_eq!(restored.weight(), committed.weight());
     }
 }

@@ -620,3 +620,28 @@ async fn after_an_attachment_consumers_skip_what_an_old_limit_hid_but_not_what_a
     source.world.run(&["feed", "create", "api", r#"{service_name="api"}"#, "--node", &node]).await;
     assert_eq!(consume(&mut listener.connect().await, "api", 0).await.unwrap().len(), 2 * EACH);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_that_is_stopped_among_its_settings_is_known_to_the_cluster() {
+    let (mut wrong, target) = (TestCluster::prepare_single(1), TestCluster::start(1, "").await);
+    let listener = wrong.add_kafka_listener(1);
+    wrong.start_all().await;
+    let mut client = listener.connect().await;
+    for group in 0..100 {
+        crate::feeds::commit(&mut client, &group.to_string(), "orders", 0).await;
+    }
+    let (store, node) = (url(&wrong.dir.path().join("backups")), target.url(1));
+    wrong.run(&["backup", "run", &store, "--node", &wrong.url(1)]).await;
+    let mut restore = std::process::Command::new(crate::harness::MILLPOND);
+    let mut restore = restore
+        .args(["restore", "--from", &store, "--to", &node])
+        .stderr(std::process::Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = std::io::BufRead::lines(std::io::BufReader::new(restore.stderr.take().unwrap()));
+    assert!(lines.any(|line| line.unwrap().contains("restoring 100 consumer groups")));
+    restore.kill().unwrap();
+    restore.wait().unwrap();
+    let history: RestoreHistory = target.get_decoded(1, RESTORE_PROGRESS_PATH).await;
+    assert_eq!(history.restores.len(), 1);
+}

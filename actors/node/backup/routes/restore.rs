@@ -64,6 +64,8 @@ async fn save_progress(context: NodeContext, request: Request) -> Result<Respons
     let (name, catalogue) = (progress.backup.clone(), cluster.catalogue());
     let routing = context.config().cluster.routing;
     let began_with = catalogue.get::<RestoreProgress>(&name).map_err(unavailable)?.map(|known| known.value);
+    // Offsets rise only once the settings are in place, which include the consumer groups.
+    let inherits = progress.limits && began_with.as_ref().is_none_or(|known| !known.limits);
     if let Some(old) = began_with.filter(|it| !it.finished).and_then(|it| it.routing).filter(|old| *old != routing) {
         let why = format!(
             "this restore began with `routing = \"{}\"`, and would store records twice with another. Set it back until the restore is done",
@@ -78,7 +80,7 @@ async fn save_progress(context: NodeContext, request: Request) -> Result<Respons
         record_settings(&context, |settings| settings.size_limit_change(true)).await.map_err(unavailable)?;
     }
     let mut commands = Vec::new();
-    if let Some(origin) = stored.value.origin.as_ref().filter(|_| stored.version.0 == 0) {
+    if let Some(origin) = stored.value.origin.as_ref().filter(|_| inherits) {
         commands = inherit(&context, &cluster, origin, &stored.name).await?;
     }
     for command in commands.into_iter().chain([stored.replace(&stored.value)]) {

@@ -163,6 +163,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Some(saved) => access::plan(&nodes, saved, args.other_retention).await?,
         None => TenantLimitsRestorePlan::default(),
     };
+    if !progress.finished {
+        target.announce(&store, &progress).await?;
+    }
     restore_settings(&target, saved.as_ref(), limits, args.merge, &mut progress).await?;
     target.save_progress(&store, &progress).await?;
     if progress.finished {
@@ -179,8 +182,6 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             );
         }
     } else {
-        // Of two that begin at once, at least one sees the other's progress now.
-        target.check_alone(&store, &progress, true).await?;
         progress =
             records::restore(&store, &target, &manifest, progress, deletions.into(), args.accept_data_loss).await?;
         let at_end = Requests::read(&store, &manifest, &target).await?;
@@ -249,7 +250,7 @@ async fn restore_settings(
         feeds::restore(target, &saved.feeds).await?;
         progress.feeds = true;
     }
-    // Saving the progress raises all offsets, which rewinds a group that has started before this.
+    // The next save of the progress raises all offsets, which rewinds a group that has started before this.
     if progress.origin.is_some() && !progress.finished {
         access::restore_groups(target, &saved.groups).await?;
     }

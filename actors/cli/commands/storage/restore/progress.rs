@@ -61,6 +61,13 @@ impl RestoreTarget {
             .map(drop)
     }
 
+    /// Saves the progress before anything is changed, so that no other restore takes this one's settings for the cluster's own. Of two
+    /// that begin at once, at least one then sees the other.
+    pub(super) async fn announce(&self, store: &BackupStore, progress: &RestoreProgress) -> Result<()> {
+        self.save_progress(store, progress).await?;
+        self.check_alone(store, progress, true).await
+    }
+
     /// Returns the progress of a new restore, unless the cluster's records or its other restores forbid one.
     pub(super) async fn begin(
         &self,
@@ -105,7 +112,7 @@ impl RestoreTarget {
 
     /// Fails if the restore of a related backup has ever begun here: even one that has stored nothing may still be running. An unfinished
     /// restore of an unrelated one has left its limits and pipelines, and is accepted only in a `merge`.
-    pub(super) async fn check_alone(&self, store: &BackupStore, own: &RestoreProgress, merge: bool) -> Result<()> {
+    async fn check_alone(&self, store: &BackupStore, own: &RestoreProgress, merge: bool) -> Result<()> {
         let lineage = store.lineage().await?;
         for other in self.history().await?.unwrap_or_default().restores.iter().filter(|it| it.backup != own.backup) {
             let (backup, is_related) = (&other.backup, !sources(other, &lineage).is_disjoint(&sources(own, &lineage)));
