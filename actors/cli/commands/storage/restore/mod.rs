@@ -163,9 +163,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Some(saved) => access::plan(&nodes, saved, args.other_retention).await?,
         None => TenantLimitsRestorePlan::default(),
     };
-    if !progress.finished {
-        target.announce(&store, &progress).await?;
-    }
+    target.announce(&store, &progress).await?;
     restore_settings(&target, saved.as_ref(), limits, args.merge, &mut progress).await?;
     target.save_progress(&store, &progress).await?;
     if progress.finished {

@@ -64,6 +64,9 @@ impl RestoreTarget {
     /// Saves the progress before anything is changed, so that no other restore takes this one's settings for the cluster's own. Of two
     /// that begin at once, at least one then sees the other.
     pub(super) async fn announce(&self, store: &BackupStore, progress: &RestoreProgress) -> Result<()> {
+        if progress.finished {
+            return Ok(());
+        }
         self.save_progress(store, progress).await?;
         self.check_alone(store, progress, true).await
     }
