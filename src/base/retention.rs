@@ -474,7 +474,6 @@ mod tests {
     const HOUR: i64 = 3_600 * SECOND;
     const DAY: i64 = 24 * HOUR;
 
-    /// Runs a cluster without limits, whose clock shows each of these spans in turn.
     #[test]
     fn a_shorter_wait_waits_itself_for_at_most_a_day_and_a_longer_one_can_be_undone() {
         let (day, end) = (limits::RETENTION_FREE_AFTER, nanos(limits::RETENTION_FREE_AFTER));
@@ -489,6 +488,7 @@ mod tests {
         assert_eq!(none.advance(day, 0, 0).advance(day, end, end).in_force, day);
     }
 
+    /// Runs a cluster without limits, whose clock shows each of these spans in turn.
     fn watch(spans: impl IntoIterator<Item = (i64, i64)>) -> AcceptedRetention {
         let (limits, delay) = (RetentionLimits::default(), limits::RETENTION_FREE_AFTER);
         let times = spans.into_iter().flat_map(|(from, to)| (from..=to).step_by(60 * SECOND as usize));
