@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Catalogue, CatalogueValue, ClusterCommand, Versioned};
+use crate::cluster::{Catalogue, CatalogueValue, ClusterCommand};
 use crate::limits;
 use crate::retention::{RetentionRule, RuleWait};
 
@@ -56,11 +56,7 @@ pub fn continue_waits(catalogue: &Catalogue, waits: &[RuleWait], now: i64) -> Ve
         let (name, inherited) = (hiding_name(&rule), inherited.unwrap_or_default());
         records.insert(name, RuleRecord { since, hides: Some(rule), inherited }.within(&mut room));
     }
-    let store = |(name, value): (String, RuleRecord)| {
-        let new = Versioned { version: catalogue.version_of::<RuleRecord>(&name), name, value };
-        new.replace(&new.value)
-    };
-    records.into_iter().map(store).collect()
+    records.iter().map(|(name, record)| catalogue.put(name, record)).collect()
 }
 
 #[cfg(test)]

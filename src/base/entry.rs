@@ -311,6 +311,11 @@ impl TierEntry {
         format!("{:020}-{:020}-{}-{:016x}", self.bundle.span.from.0, self.bundle.span.to.0, self.term.0, self.nonce)
     }
 
+    /// Parses the last offset from a name that starts with the result of [`TierEntry::dir`].
+    pub fn last_offset_of(name: &str) -> Option<Offset> {
+        name.split('-').nth(1)?.parse().ok().map(Offset)
+    }
+
     /// Parses the term from the result of [`TierEntry::dir`].
     pub fn term_of(dir: &str) -> Option<Term> {
         let [_, _, term, _] = dir.split('-').collect::<Vec<_>>()[..] else { return None };

@@ -60,6 +60,10 @@ pub struct AcceptedRetention {
     pub clock: Option<WatchedClock>,
     #[serde(default)]
     pub delay: AcceptedDelay,
+    /// Whether an older build ran this cluster, and no operator has ended the waits since. The cluster may then be a copy of one that
+    /// still runs that build.
+    #[serde(default)]
+    pub is_inherited: bool,
 }
 
 /// The length of the wait. A shorter one may come with the mistake, as in the settings of another cluster, so it waits too.
@@ -139,7 +143,7 @@ impl AcceptedRetention {
     pub const NAME: &str = "limits";
 
     pub fn at_once(in_force: RetentionLimits) -> Self {
-        Self { in_force, pending: None, clock: None, delay: AcceptedDelay::default() }
+        Self { in_force, pending: None, clock: None, delay: AcceptedDelay::default(), is_inherited: false }
     }
 
     /// Returns the time by which data may be removed for good: `now` without the jumps that still wait.

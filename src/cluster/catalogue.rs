@@ -129,6 +129,11 @@ impl Catalogue {
         self.0.get(T::KIND).and_then(|objects| objects.by_name.get(name)).map_or(RaftIndex(0), |stored| stored.0)
     }
 
+    /// Returns the command that stores an object in place of the version, if any, that this catalogue has.
+    pub fn put<T: CatalogueValue>(&self, name: &str, value: &T) -> ClusterCommand {
+        put(name, self.version_of::<T>(name), Some(value))
+    }
+
     /// Returns all objects of a kind, ordered by name.
     pub fn all<T: CatalogueValue>(&self) -> Result<Vec<Versioned<T>>, UndecodableObject> {
         let objects = self.0.get(T::KIND).into_iter().flat_map(|objects| &objects.by_name);

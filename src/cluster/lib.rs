@@ -24,6 +24,7 @@ mod ownership;
 mod reconcile;
 mod recovery;
 mod tokens;
+mod unaccounted;
 mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +49,7 @@ pub use growth::StoredShardCount;
 pub use ownership::{Marker, NotOwned, StoreClaim};
 pub use reconcile::{MembershipStep, RaftGroupView, VoterChangeGuard};
 pub use recovery::Recovery;
+pub use unaccounted::UnaccountedObjects;
 pub use version::UpgradeStatus;
 
 /// The oldest and newest encoding versions of commands and snapshots that this build reads.

@@ -7,7 +7,7 @@ use millpond_base::id::ShardId;
 use millpond_base::limits::{
     OFFSETS_COUNTED_FROM, OFFSETS_PER_SECOND_MAX, RECOVERY_OFFSET_STEP, RECOVERY_REFERENCE_MAX,
 };
-use millpond_cluster::{Catalogue, CatalogueValue, ClusterCommand, UndecodableObject, Versioned};
+use millpond_cluster::{Catalogue, CatalogueValue, ClusterCommand, UndecodableObject};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -44,8 +44,7 @@ impl OffsetBase {
 
     /// Returns the command that makes this the base, unless the catalogue's is at least as high.
     pub fn raise(self, catalogue: &Catalogue) -> Result<Option<ClusterCommand>, UndecodableObject> {
-        let (version, value) = (catalogue.version_of::<Self>(Self::NAME), Self::of(catalogue)?);
-        Ok((value < self).then(|| Versioned { name: Self::NAME.to_owned(), version, value }.replace(&self)))
+        Ok((Self::of(catalogue)? < self).then(|| catalogue.put(Self::NAME, &self)))
     }
 
     pub fn of_message(self, record: u64) -> u64 {
@@ -80,12 +79,7 @@ impl RepeatedOffsets {
     }
 
     pub fn store(self, catalogue: &Catalogue) -> ClusterCommand {
-        Versioned {
-            name: Self::NAME.to_owned(),
-            version: catalogue.version_of::<Self>(Self::NAME),
-            value: self.clone(),
-        }
-        .replace(&self)
+        catalogue.put(Self::NAME, &self)
     }
 
     pub fn contains(&self, shard: ShardId, record: u64) -> bool {

@@ -175,14 +175,15 @@ impl Settings<'_> {
                 Recorder::Leader => next.delay.advance(own, now, next.removal_time(now)),
                 Recorder::Operator => AcceptedDelay::at_once(own),
             };
-            AcceptedRetention { clock: next.clock.filter(|_| is_watched), delay, ..next }
+            let is_inherited = next.is_inherited && recorder != Recorder::Operator;
+            AcceptedRetention { clock: next.clock.filter(|_| is_watched), delay, is_inherited, ..next }
         };
         let Some(recorded) = self.cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME)? else {
             // The limits of the older build are unknown, and the file may have been edited for the upgrade.
             let first = if is_upgraded {
                 AcceptedRetention { delay: AcceptedDelay::at_once(own), ..AcceptedRetention::at_once(wanted) }
             } else {
-                AcceptedRetention::at_once(RetentionLimits::default())
+                AcceptedRetention { is_inherited: true, ..AcceptedRetention::at_once(RetentionLimits::default()) }
             };
             let first = watched(first.advance(wanted, now, delay.max(first.delay.in_force)));
             let command = ClusterCommand::create_object(AcceptedRetention::NAME, &first);

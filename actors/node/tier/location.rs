@@ -42,8 +42,7 @@ impl TierDirectory {
 
     /// Returns the command that replaces the catalogue's directory with this one.
     pub fn store(self, catalogue: &Catalogue) -> ClusterCommand {
-        let version = catalogue.version_of::<Self>(Self::NAME);
-        Versioned { name: Self::NAME.to_owned(), version, value: self }.replace(&self)
+        catalogue.put(Self::NAME, &self)
     }
 }
 

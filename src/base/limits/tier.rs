@@ -45,6 +45,8 @@ pub const TIER_DENIED_RETRY: Duration = Duration::from_secs(120);
 pub const TIER_SWEEP_INTERVAL: Duration = Duration::from_secs(86_400);
 /// The interval of those listings while objects are missing, so that a repair is noticed soon.
 pub const TIER_SWEEP_INTERVAL_DAMAGED: Duration = Duration::from_secs(60);
+/// How many of a shard's unaccounted bundles wait for their removal at once. The others follow, so that all shards fit the catalogue.
+pub const TIER_UNACCOUNTED_MAX: usize = 96;
 /// The interval at which a leader checks that its cluster still owns the tier. It costs a listing and a read.
 pub const TIER_OWNER_INTERVAL: Duration = Duration::from_secs(300);
 /// The time that an original gets to notice that its copy has marked the tier.

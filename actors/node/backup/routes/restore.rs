@@ -15,7 +15,7 @@ use millpond_api::restore::{
 use millpond_core::access::TenantLimits;
 use millpond_core::backup::wire::ExtendedRequest;
 use millpond_core::backup::{RestoreHistory, RestoreOrigin, RestoreProgress, SavedDelete, ancestors, is_backup_id};
-use millpond_core::cluster::{ClusterCommand, ClusterState, Versioned};
+use millpond_core::cluster::{ClusterCommand, ClusterState};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::consumer::SavedGroup;
 use millpond_core::id::{ClusterId, ClusterVersion, NodeId, ShardId};
@@ -74,27 +74,26 @@ async fn save_progress(context: NodeContext, request: Request) -> Result<Respons
         return Err(RequestError::new(StatusCode::CONFLICT, why));
     }
     progress.routing = Some(routing);
-    let stored = Versioned { version: catalogue.version_of::<RestoreProgress>(&name), name, value: progress };
     // Records are spread anew, and senders may add theirs, so only the end shows whether every shard keeps to its share.
-    if !stored.value.finished {
+    if !progress.finished {
         record_settings(&context, |settings| settings.size_limit_change(true)).await.map_err(unavailable)?;
     }
     let mut commands = Vec::new();
-    if let Some(origin) = stored.value.origin.as_ref().filter(|_| inherits) {
-        commands = inherit(&context, &cluster, origin, &stored.name).await?;
+    if let Some(origin) = progress.origin.as_ref().filter(|_| inherits) {
+        commands = inherit(&context, &cluster, origin, &name).await?;
     }
-    for command in commands.into_iter().chain([stored.replace(&stored.value)]) {
+    for command in commands.into_iter().chain([catalogue.put(&name, &progress)]) {
         change_catalogue(&context, command).await.map_err(unavailable)?;
     }
     // Only now may a former tier be removed without a loss.
-    if let Some(origin) = stored.value.origin.as_ref().filter(|_| stored.value.finished && stored.value.lost == 0) {
+    if let Some(origin) = progress.origin.as_ref().filter(|_| progress.finished && progress.lost == 0) {
         let formers = catalogue.all::<FormerTier>().map_err(unavailable)?;
         for former in formers.iter().filter(|former| former.value.ends.is_empty() && origin.covers(&former.value.url)) {
             let covered = former.replace(&FormerTier { ends: origin.ends.clone(), ..former.value.clone() });
             change_catalogue(&context, covered).await.map_err(unavailable)?;
         }
     }
-    Ok(audited(&serde_json::json!({ "done": true }), format!("restore of backup {}: saved its progress", stored.name)))
+    Ok(audited(&serde_json::json!({ "done": true }), format!("restore of backup {name}: saved its progress")))
 }
 
 /// Returns the commands that record where else the records of a restore are, and that put Kafka's offsets above the old ones.

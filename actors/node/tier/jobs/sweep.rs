@@ -4,11 +4,11 @@
 //! belong to a copy of the cluster, or to its state before a rollback, and is kept for `retention.free_after`. Only an erasure cannot wait.
 //! The shard's description is published first, so it never lists an object that is gone.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use millpond_core::cluster::NotOwned;
-use millpond_core::entry::{RaftPosition, TierEntry, segment_offsets};
+use millpond_core::cluster::{ClusterCommand, NotOwned, UnaccountedObjects};
+use millpond_core::entry::{RaftPosition, TierEntry};
 use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
 use millpond_core::query::ShardView;
@@ -22,6 +22,7 @@ use crate::backup::locations::check_name;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
+use crate::metadata::catalogue::change_catalogue;
 use crate::stores::ownership::{Ownership, OwnershipError, TierUse, check_adopted};
 
 /// How many of each shard's bundles are looked for in a store without markers.
@@ -136,8 +137,6 @@ pub(super) struct Sweeper {
     unsettled_until: Instant,
     /// The tier as of the last sweep, with the bundles that were added since. If one of them is gone, its objects are orphans.
     listed: Vec<TierEntry>,
-    /// When each orphan of unknown origin was first seen.
-    unaccounted: BTreeMap<String, Instant>,
     /// The directories that are kept for an original; see [`Sweeper::hold`].
     held: BTreeSet<String>,
     /// The wait by which the last sweep kept objects, if it kept any.
@@ -153,8 +152,8 @@ fn tier_of(view: &ShardView) -> Vec<TierEntry> {
 impl Sweeper {
     pub(crate) fn new() -> Self {
         let (due_at, unsettled_until) = (Instant::now(), Instant::now() + limits::TIER_REQUEST_DEADLINE);
-        let (listed, unaccounted, held) = Default::default();
-        Self { due_at, unsettled_until, listed, unaccounted, held, kept_for: None, described: None }
+        let (listed, held) = Default::default();
+        Self { due_at, unsettled_until, listed, held, kept_for: None, described: None }
     }
 
     pub(super) fn note_upload(&mut self, outcome: &Result<TierEntry, JobError>) {
@@ -227,9 +226,7 @@ impl Sweeper {
     /// to the settings, so with one they stay for the whole wait, unless an erasure needs them gone.
     fn hold(worker: &Worker, view: &ShardView, orphans: &[String], is_purging: bool) -> Option<Instant> {
         let (context, config) = (worker.context(), worker.context().config());
-        let is_dropped = |name: &String| {
-            name.split_once('/').and_then(|(_, file)| segment_offsets(file)).is_some_and(|(_, to)| to < view.first)
-        };
+        let is_dropped = |name: &String| TierEntry::last_offset_of(name).is_some_and(|to| to < view.first);
         let settings = &config.cluster.retention;
         let may_be_expired = settings.age.is_some() || settings.free || orphans.iter().any(is_dropped);
         let left = context.removal_delay().checked_sub(context.state.uptime());
@@ -267,30 +264,32 @@ impl Sweeper {
                 dir.filter(|dir| held_until.is_some() && (is_purging || own.contains(dir)) && !uploads.contains(dir));
             dir.map(|dir| held.insert(dir)).is_none()
         });
-        let first_seen = |name: &String| self.unaccounted.get(name).copied().unwrap_or_else(Instant::now);
-        let orphans = audit.orphans.iter().map(|name| (name.clone(), first_seen(name)));
-        let (due, kept): (BTreeMap<_, _>, _) = orphans.partition(|(name, seen)| {
-            is_purging || seen.elapsed() >= delay || name.split_once('/').is_some_and(|(dir, _)| own.contains(dir))
-        });
-        if let Some(first) = kept.keys().find(|name| !self.unaccounted.contains_key(*name)) {
-            tracing::warn!(name: "tier_objects_unaccounted", %shard, first, objects = kept.len(), seconds = delay.as_secs(), "the tier has objects that nothing lists; keeping them for a while");
-        }
-        self.unaccounted.extend(kept.clone());
-        worker.storage.progress.lock().tiers.entry(shard).or_default().unaccounted_objects = kept.len() as u64;
+        let is_own = |name: &String| is_purging || name.split_once('/').is_some_and(|(dir, _)| own.contains(dir));
+        let (mut due, mut kept): (Vec<_>, Vec<_>) = audit.orphans.into_iter().partition(is_own);
+        let (waits, record) = observe_unaccounted(worker, &view, &kept)?;
+        let removal_time = worker.context().removal_time();
+        let time_left = |name: &String| waits.time_left(name, delay, removal_time);
+        due.extend(kept.extract_if(.., |name| time_left(name) == Some(Duration::ZERO)));
+        report_unaccounted(worker, shard, &kept);
 
         self.describe(worker, barrier, &view).await?;
         worker.own_tier(if due.is_empty() && held.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
+        // No wait begins in a store that is not this cluster's.
+        if let Some(record) = record {
+            change_catalogue(worker.context(), record).await.map_err(JobError::waiting)?;
+        }
         if !due.is_empty() {
             check_name(worker.context(), |_| true).await.map_err(JobError::failed)?;
         }
-        for orphan in due.keys() {
+        for orphan in &due {
             store.delete(shard, orphan).await?;
         }
         worker.context().metrics.of::<StorageMetrics>().swept(due.len());
         // Removals succeed in an empty mount point.
         if is_purging && !due.is_empty() {
             worker.own_tier(TierUse::Check).await?;
-            if store.list(shard).await?.iter().any(|name| due.contains_key(name)) {
+            let left: BTreeSet<String> = store.list(shard).await?.into_iter().collect();
+            if due.iter().any(|name| left.contains(name)) {
                 return Err(JobError::waiting("the tier still has objects that were removed"));
             }
         }
@@ -298,17 +297,48 @@ impl Sweeper {
             worker.storage.progress.lock().uploads.entry(shard).or_default().drain(..uploads.len());
         }
         let interval = if missing == 0 { limits::TIER_SWEEP_INTERVAL } else { limits::TIER_SWEEP_INTERVAL_DAMAGED };
-        let sooner = kept.values().map(|seen| *seen + delay).chain((!is_settled).then_some(self.unsettled_until));
+        let sooner =
+            kept.iter().map(|name| Instant::now() + time_left(name).unwrap_or(delay.max(limits::TIER_OWNER_INTERVAL)));
+        let sooner = sooner.chain((!is_settled).then_some(self.unsettled_until));
         let sooner = sooner.chain(held_until.filter(|_| !held.is_empty()));
         self.due_at = sooner.fold(Instant::now() + interval, Instant::min);
         self.kept_for = (!kept.is_empty() || !held.is_empty()).then_some(delay);
-        (self.listed, self.unaccounted, self.held) = (tier, kept, held);
+        (self.listed, self.held) = (tier, held);
         if is_purging && !self.held.is_empty() {
             return Err(JobError::waiting(
                 "old bundles stay for ten minutes after a start, in case this cluster is a copy",
             ));
         }
         Ok(())
+    }
+}
+
+/// Returns the waits of a shard's orphans of unknown origin, and the command that records them if they have changed.
+fn observe_unaccounted(
+    worker: &Worker,
+    view: &ShardView,
+    objects: &[String],
+) -> Result<(UnaccountedObjects, Option<ClusterCommand>), JobError> {
+    let context = worker.context();
+    let cluster = context.state.cluster().current();
+    let name = view.shard.0.to_string();
+    let recorded = cluster.catalogue().get::<UnaccountedObjects>(&name).map_err(JobError::failed)?;
+    let recorded = recorded.map(|it| it.value).unwrap_or_default();
+    let shared_from = context.state.time().accepted_retention().is_none_or(|it| it.is_inherited).then_some(view.first);
+    let waits = recorded.observe(objects, Ownership::of_tier(context).epoch(), shared_from, context.now());
+    let record = (waits != recorded).then(|| cluster.catalogue().put(&name, &waits));
+    Ok((waits, record))
+}
+
+fn report_unaccounted(worker: &Worker, shard: ShardId, kept: &[String]) {
+    let objects = kept.len() as u64;
+    let earlier = std::mem::replace(
+        &mut worker.storage.progress.lock().tiers.entry(shard).or_default().unaccounted_objects,
+        objects,
+    );
+    if objects > earlier {
+        let seconds = worker.context().removal_delay().as_secs();
+        tracing::warn!(name: "tier_objects_unaccounted", %shard, first = kept[0], objects, seconds, "the tier has objects that nothing lists; keeping them for a while");
     }
 }
 
