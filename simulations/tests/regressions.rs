@@ -383,3 +383,12 @@ fn a_clone_that_the_original_has_displaced_exits() {
 fn a_retry_is_recognized_after_a_leader_whose_clock_was_days_behind() {
     assert_plan_passes("keys-dated-by-a-slow-clock.json");
 }
+
+/// Bug (seed 2689029): a wiped node was admitted again, but never joined. It accepted only the nodes of its cluster file, which had all
+/// been replaced while it waited.
+///
+/// Fix: a node that waits also connects to the members that its peers have named.
+#[test]
+fn a_wiped_node_joins_after_its_configured_peers_are_lost() {
+    assert_plan_passes("configured-peers-lost.json");
+}

@@ -243,7 +243,8 @@ impl MetadataSupervisor {
                 self.arguments.context.env.halt.halt(ExitReason::BadDataDir, &why.to_string())
             }
         }
-        self.published = self.formation.membership().map(|membership| membership.nodes.clone()).unwrap_or_default();
+        self.published =
+            self.formation.members_to_dial().map(|membership| membership.nodes.clone()).unwrap_or_default();
         let message = self.published.iter().map(|(node, enrolled)| (*node, enrolled.address.clone()));
         self.arguments.context.links.set_discovered_peers(message.filter(|(_, address)| !address.is_empty()).collect());
         self.publish();

@@ -74,6 +74,8 @@ pub struct ClusterFormation {
     identity: NodeIdentity,
     /// The newest known membership of this node's cluster, or `None` while the node is uninitialized.
     membership: Option<Membership>,
+    /// The newest membership that peers have reported to an uninitialized node. Its configured peers may be gone before it is admitted.
+    reported: Option<Membership>,
     /// The last handshake message of each connected peer, including rejected ones.
     peers: BTreeMap<NodeId, HelloMessage>,
     generations: StaleDataDirDetector,
@@ -88,7 +90,16 @@ impl ClusterFormation {
     pub fn new(settings: FormationSettings, identity: NodeIdentity) -> Self {
         let membership = identity.belongs.as_ref().map(JoinRecord::membership);
         let (peers, generations) = (BTreeMap::new(), StaleDataDirDetector::default());
-        Self { settings, identity, membership, peers, generations, stale_reported_by: None, duplicate_address: None }
+        Self {
+            settings,
+            identity,
+            membership,
+            reported: None,
+            peers,
+            generations,
+            stale_reported_by: None,
+            duplicate_address: None,
+        }
     }
 
     /// Sets the generation counters that were read from disk. They detect data directories restored from an older copy.
@@ -151,11 +162,19 @@ impl ClusterFormation {
                 self.compare_generations(&hello, generations, verdict.is_ok());
             }
         }
+        // An uninitialized node that is not configured must not keep the configured ones from forming a cluster.
+        let members = if hello.claim.is_some() { self.members_to_dial() } else { self.membership.as_ref() };
         let known = self.settings.initial.contains(&hello.node)
             || hello.node == self.settings.node
-            || self.membership.as_ref().is_some_and(|membership| membership.nodes.contains_key(&hello.node));
-        let newer = self.peers.get(&hello.node).is_none_or(|before| before.boot <= hello.boot);
-        if known && newer {
+            || members.is_some_and(|membership| membership.nodes.contains_key(&hello.node));
+        if self.peers.get(&hello.node).is_some_and(|before| before.boot > hello.boot) {
+            return verdict;
+        }
+        self.peers.remove(&hello.node);
+        if known {
+            if let Some(claim) = self.valid_claim(&hello).filter(|_| self.membership.is_none()) {
+                self.reported = self.latest_membership(Some(claim)).cloned();
+            }
             self.peers.insert(hello.node, hello);
         }
         verdict
@@ -208,6 +227,11 @@ impl ClusterFormation {
     /// Returns the newest known membership, or `None` while the node is uninitialized.
     pub fn membership(&self) -> Option<&Membership> {
         self.membership.as_ref()
+    }
+
+    /// Returns the members that this node connects to, in addition to its configured peers.
+    pub fn members_to_dial(&self) -> Option<&Membership> {
+        self.membership.as_ref().or(self.reported.as_ref())
     }
 
     /// Returns the cluster that the peer says it belongs to, if that information is within the size limits and consistent.

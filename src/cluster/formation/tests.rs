@@ -65,6 +65,29 @@ fn three_uninitialized_nodes_form_a_cluster_once_all_are_connected() {
 }
 
 #[test]
+fn a_wiped_node_is_admitted_through_a_member_that_only_a_lost_peer_has_named() {
+    let entry = |store, replica| MembershipEntry { store, replica: ReplicaId(replica), address: "host:1".to_owned() };
+    let with_first = |applied, store| {
+        membership(applied, |nodes| {
+            nodes.extend([(NodeId(1), entry(store, applied)), (NodeId(4), entry(data_dir_id(4), 4))])
+        })
+    };
+    let mut wiped = formation(1, 3);
+    wiped.on_hello(hello(&member_with(3, &with_first(5, DataDirId(7))))).unwrap_err();
+    wiped.on_disconnect(NodeId(3));
+    assert!(wiped.members_to_dial().unwrap().nodes.contains_key(&NodeId(4)));
+    let admitted = with_first(6, data_dir_id(1));
+    wiped.on_hello(hello(&member_with(4, &admitted))).unwrap();
+    assert_eq!(wiped.decide(), FormationDecision::Form(JoinRecord { formed: formed(3), joined: Some(admitted) }));
+
+    // If all nodes are wiped instead, the configured ones form a new cluster.
+    for node in 2..=4 {
+        assert_eq!(wiped.on_hello(hello(&formation(node, 3))).is_ok(), node < 4);
+    }
+    assert_eq!(wiped.decide(), FormationDecision::Form(founded(formed(3))));
+}
+
+#[test]
 fn formation_waits_for_a_node_that_disconnected() {
     let mut one = formation(1, 3);
     one.on_hello(hello(&formation(2, 3))).unwrap();
