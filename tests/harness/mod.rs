@@ -112,7 +112,7 @@ impl TestCluster {
     }
 
     pub fn from_spec(plan: LocalClusterSpec) -> Self {
-        slots::acquire();
+        slots::acquire(plan.nodes);
         let dir = tempfile::tempdir().unwrap();
         let cluster = LocalCluster::prepare(&LocalClusterSpec { dir: dir.path().to_owned(), ..plan }).unwrap();
         let client = Client::with_credentials(Duration::from_secs(15), cluster.credentials().unwrap());
