@@ -22,13 +22,18 @@ pub(crate) fn classify(error: &object_store::Error) -> StoreErrorKind {
         StoreErrorKind::Corrupt
     } else if has_status(401)
         || has_status(403)
-        || has_code(&["ExpiredToken", "InvalidToken", "AccessDenied"])
+        || element(&text, "Code").is_some_and(is_about_credentials)
         || causes(error).any(is_io_denial)
     {
         StoreErrorKind::Denied
     } else {
         StoreErrorKind::Unavailable
     }
+}
+
+/// S3 sends several of these codes with status 400, such as `ExpiredToken` and `TokenRefreshRequired`.
+fn is_about_credentials(code: &str) -> bool {
+    ["Token", "Credential", "AccessKey", "AccessDenied"].iter().any(|word| code.contains(word))
 }
 
 /// Returns an error's message followed by those of its causes that it does not already include.
@@ -59,4 +64,18 @@ fn without_document(text: &str) -> String {
 fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = document.split_once(&format!("<{name}>"))?;
     rest.split('<').next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outdated_credentials_are_a_denial_also_with_status_400() {
+        for (code, is_denied) in [("ExpiredToken", true), ("TokenRefreshRequired", true), ("RequestTimeout", false)] {
+            let source = format!("status code: 400 Bad Request: <Error><Code>{code}</Code></Error>").into();
+            let kind = classify(&object_store::Error::Generic { store: "S3", source });
+            assert_eq!(kind == StoreErrorKind::Denied, is_denied, "{code}");
+        }
+    }
 }

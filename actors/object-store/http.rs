@@ -72,7 +72,13 @@ impl HttpService for CountingClient {
         let mut parameters = request.uri().query().unwrap_or_default().split('&');
         let is_listing = parameters.any(|parameter| ["list-type=2", "comp=list"].contains(&parameter));
         let Some(writes) = self.tier_writes.as_ref().filter(|_| is_listing || !request.method().is_safe()) else {
-            return self.client.execute(request).await;
+            return self.client.execute(request).await.map_err(|error| {
+                if !is_listing || error.kind() != HttpErrorKind::Timeout {
+                    return error;
+                }
+                let why = "the listing timed out; if the store is only slow, allow more time, as with AWS_TIMEOUT=120s";
+                HttpError::new(HttpErrorKind::Timeout, io::Error::other(why))
+            });
         };
         let patience = if is_listing { limits::TIER_LIST_TIMEOUT } else { limits::TIER_WRITE_TIMEOUT };
         let limit = patience + transfer_time(request.body().content_length() as u64);
