@@ -187,13 +187,20 @@ impl TieredBundle {
         })
     }
 
+    /// A lookup reads about three pages, which should be a small part of the index.
+    fn page_bytes(&self) -> u64 {
+        let (small, large) = TIER_INDEX_PAGE_BYTES;
+        if self.index_bytes() < 32 * large { small } else { large }
+    }
+
     /// Returns the reads of the pages that hold a range of the index.
     fn pages(&self, range: Range<u64>) -> impl Iterator<Item = TierRead> {
-        (range.start / TIER_INDEX_PAGE_BYTES..range.end.div_ceil(TIER_INDEX_PAGE_BYTES)).map(|page| {
-            let start = page * TIER_INDEX_PAGE_BYTES;
+        let page_bytes = self.page_bytes();
+        (range.start / page_bytes..range.end.div_ceil(page_bytes)).map(move |page| {
+            let start = page * page_bytes;
             let (object, at) =
                 (self.object(&format!("index-{}", start / TIER_INDEX_PART_BYTES)), start % TIER_INDEX_PART_BYTES);
-            let len = TIER_INDEX_PAGE_BYTES.min(self.index_bytes().saturating_sub(start));
+            let len = page_bytes.min(self.index_bytes().saturating_sub(start));
             TierRead { object, range: at..at + len, is_index: true }
         })
     }
@@ -201,7 +208,7 @@ impl TieredBundle {
     /// Returns the reads that every reader needs: the first page of the index, which lists the segments, and its last one.
     pub fn first_reads(&self) -> Vec<TierRead> {
         let end = self.index_bytes();
-        self.pages(0..1).chain(self.pages((end - 1).max(TIER_INDEX_PAGE_BYTES)..end)).collect()
+        self.pages(0..1).chain(self.pages((end - 1).max(self.page_bytes())..end)).collect()
     }
 
     /// If `error` means that parts of the index were not downloaded, returns the reads that get them.

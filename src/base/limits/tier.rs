@@ -21,8 +21,8 @@ pub const TIER_CACHE_WRITE_BYTES_MAX: usize = 8 * MIB;
 pub const TIER_CACHE_BYTES_PER_SCAN: u64 = 4 * MIB as u64;
 /// The size of the objects into which a tiered bundle's index is split, so that an upload holds little of it in memory.
 pub const TIER_INDEX_PART_BYTES: u64 = 16 * MIB as u64;
-/// The unit in which that index is downloaded and cached. Most of it is the ID index, of which a query needs a few buckets at most.
-pub const TIER_INDEX_PAGE_BYTES: u64 = 16 * KIB as u64;
+/// The units in which a small and a large index are downloaded and cached. Most of one is the ID index, of which a query needs a few buckets at most.
+pub const TIER_INDEX_PAGE_BYTES: (u64, u64) = (4 * KIB as u64, 16 * KIB as u64);
 /// The maximum bytes that a scan downloads before it needs them.
 pub const TIER_READ_AHEAD_BYTES: u64 = 4 * MIB as u64;
 /// The maximum number of bundles and segments whose indexes a scan downloads at once.
@@ -58,4 +58,4 @@ pub const TIER_REMOVALS_AT_ONCE: usize = 16;
 /// The interval at which a node asks its peers whether their disks are filling.
 pub const TIER_DISK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-const _: () = assert!(TIER_INDEX_PART_BYTES.is_multiple_of(TIER_INDEX_PAGE_BYTES));
+const _: () = assert!(TIER_INDEX_PART_BYTES.is_multiple_of(TIER_INDEX_PAGE_BYTES.1));
