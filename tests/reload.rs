@@ -68,7 +68,7 @@ async fn reloaded_limits_apply_at_once_and_a_shorter_retention_only_hides_until_
     wait_until("the limit is recorded as pending", WAIT_TIMEOUT, async || {
         let is_pending = metric(&world, 1, "millpond_retention_pending").await == 1;
         let (_, printed) = reload(&world).await;
-        if is_pending && printed.contains("removes up to 1 of the 1 sealed records") { Ok(()) } else { Err(printed) }
+        if is_pending && printed.contains("removes up to 1 of the 1 records") { Ok(()) } else { Err(printed) }
     })
     .await;
     assert_eq!(world.query(1, OLD).await, Vec::<String>::new());
@@ -104,10 +104,10 @@ async fn a_reloaded_retention_rule_hides_shows_and_erases_records() {
     wait_until("the record is sealed", WAIT_TIMEOUT, sealed).await;
     world.cluster.set_cluster_settings(&rule(", free = true")).unwrap();
     let (_, printed) = reload(&world).await;
-    assert!(printed.contains("rules erase up to 1 of the 1 sealed records"), "{printed}");
+    assert!(printed.contains("rules erase up to 1 of the 1 records"), "{printed}");
     world.cluster.set_cluster_settings(&rule(", free = true, free_after = '0s'")).unwrap();
     let (_, printed) = reload(&world).await;
-    assert!(printed.contains("rules erase up to 1 of the 1 sealed records"), "a shorter wait waits too: {printed}");
+    assert!(printed.contains("rules erase up to 1 of the 1 records"), "a shorter wait waits too: {printed}");
     world.end_waits(1).await;
     wait_until("the record is erased", WAIT_TIMEOUT, || async {
         let erased = metric(&world, 1, ERASED).await;

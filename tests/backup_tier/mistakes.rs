@@ -696,3 +696,31 @@ async fn the_retention_table_of_another_cluster_neither_shortens_its_own_wait_no
     source.restart(|_, settings| settings.replace(table, "")).await;
     assert_eq!(records_of(&source.world, "api").await.len(), before.len() + 2 * EACH);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mistyped_limit_of_a_tenant_refuses_no_backlog_and_a_reload_counts_unsealed_records() {
+    let mut world = TestCluster::start(1, "").await;
+    let node = world.url(1);
+    let push = async |age: i64| {
+        let body =
+            format!(r#"{{"streams":[{{"stream":{{"service_name":"api"}},"values":[["{}","late"]]}}]}}"#, now() - age);
+        world.post(1, "/loki/api/v1/push", "application/json", body).await.status
+    };
+    world.end_waits(1).await;
+    world.run(&["tenant", "set", "fake", "--retention", "6m", "--node", &node]).await;
+    assert_eq!(push(DAY / 2).await, 204);
+    let hidden = world.get(1, "/loki/api/v1/query_range?query=%7Bservice_name%3D%22api%22%7D&since=1d").await;
+    assert!(hidden.status == 200 && !hidden.text().contains("\"late\""), "{}", hidden.text());
+    world.run(&["tenant", "set", "fake", "--retention", "30d", "--node", &node]).await;
+    world.end_waits(1).await;
+    world.run(&["tenant", "set", "fake", "--retention", "1d", "--node", &node]).await;
+    assert_eq!([push(3 * DAY).await, push(31 * DAY).await], [204, 400]);
+    world.end_waits(1).await;
+    assert_eq!(push(3 * DAY).await, 400);
+    world.run(&["tenant", "clear", "fake", "--node", &node]).await;
+    assert_eq!(records_of(&world, "api").await.len(), 2);
+
+    world.cluster.set_cluster_settings("retention = { age = '1h' }\n").unwrap();
+    let printed = format!("{:?}", world.command(&["config", "reload", "--node", &node]).await);
+    assert!(printed.contains("removes up to 2 of the 2 records"), "{printed}");
+}

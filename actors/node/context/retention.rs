@@ -8,8 +8,10 @@ use millpond_api::replicas::ReplicaPhase;
 use millpond_core::backup::RestoreProgress;
 use millpond_core::config::{ByteSize, ConfigDuration, RetentionSettings};
 use millpond_core::entry::SegmentMeta;
-use millpond_core::id::{ClusterVersion, NodeId, ShardId};
+use millpond_core::id::{ClusterVersion, NodeId, Offset, ShardId};
 use millpond_core::limits;
+use millpond_core::query::ShardView;
+use millpond_core::record::RecordsSummary;
 use millpond_core::retention::{AcceptedDelay, RetentionLimits, RetentionRule};
 use millpond_core::storage::segment_list::ListEntry;
 use millpond_core::time::{nanos, to_rfc3339};
@@ -20,8 +22,14 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::NodeContext;
 use crate::context::messages::ReplicaMessage;
 
-fn records<'a>(segments: impl Iterator<Item = &'a SegmentMeta>) -> u64 {
-    segments.map(|meta| meta.summary().rows).sum()
+fn segments(view: &ShardView) -> impl Iterator<Item = &SegmentMeta> {
+    view.segments.iter().map(ListEntry::meta).filter(|meta| meta.to >= view.first)
+}
+
+/// Counts the records in the segments and batches that `include` accepts.
+fn records(view: &ShardView, include: impl Fn(&RecordsSummary) -> bool) -> u64 {
+    let all = segments(view).map(SegmentMeta::summary).chain(view.unsealed_batches().map(|batch| batch.summary()));
+    all.filter(include).map(|summary| summary.rows).sum()
 }
 
 fn warning(problem: String, action: String) -> ConfigProblem {
@@ -168,26 +176,25 @@ impl NodeContext {
     /// Gives an upper bound, because the exact number would take a scan of the segments.
     async fn new_rules_warning(&self) -> Option<ConfigProblem> {
         let (age, since) = self.settings().waiting().reduce(|a, b| (a.0.min(b.0), a.1.min(b.1)))?;
-        let (cutoff, segments) = (self.now().saturating_sub(nanos(age)), self.sealed_segments().await.concat());
-        let old = records(segments.iter().filter(|meta| meta.summary().min_timestamp < cutoff));
-        let (all, at) = (records(segments.iter()), self.end_of_wait(since));
-        let problem = format!(
-            "new retention rules erase up to {old} of the {all} sealed records in this node's shards from {at}"
-        );
+        let views = self.local_views().await;
+        let cutoff = self.now().saturating_sub(nanos(age));
+        let old: u64 = views.iter().map(|view| records(view, |it| it.min_timestamp < cutoff)).sum();
+        let all: u64 = views.iter().map(|view| records(view, |_| true)).sum();
+        let at = self.end_of_wait(since);
+        let problem =
+            format!("new retention rules erase up to {old} of the {all} records in this node's shards from {at}");
         (old > 0).then(|| warning(problem, "To keep them, undo the change before then.".to_owned()))
     }
 
-    /// Returns the retained segments of each shard of which this node has a replica that responds.
-    async fn sealed_segments(&self) -> Vec<Vec<SegmentMeta>> {
+    /// Returns a view of each shard of which this node has a replica that responds.
+    async fn local_views(&self) -> Vec<ShardView> {
         let mut shards = Vec::new();
         for replica in (0..self.state.shards().count()).filter_map(|shard| self.state.shards().replica(ShardId(shard)))
         {
             let (reply, view) = oneshot::channel();
             drop(replica.cast(ReplicaMessage::Read { linearizable: false, reply: reply.into() }));
             let Ok(Ok(Ok(view))) = timeout(limits::UNAVAILABLE_AFTER, view).await else { continue };
-            shards.push(
-                view.segments.iter().map(ListEntry::meta).filter(|meta| meta.to >= view.first).cloned().collect(),
-            );
+            shards.push(view);
         }
         shards
     }
@@ -215,11 +222,11 @@ impl NodeContext {
         // Expired records are also erased behind a segment that stays.
         let oldest = policy.oldest(self.wait_ends(since).max(now));
         let (mut expired, mut all) = (0, 0);
-        for segments in self.sealed_segments().await {
-            let first = policy.first_to_keep(segments.iter(), u64::try_from(now / 1_000_000).unwrap_or(0));
-            all += records(segments.iter());
-            expired +=
-                records(segments.iter().filter(|meta| Some(meta.to) < first || Some(meta.min_timestamp) < oldest));
+        for view in self.local_views().await {
+            let sealed: Vec<_> = segments(&view).collect();
+            let first = policy.first_to_keep(sealed.into_iter(), u64::try_from(now / 1_000_000).unwrap_or(0));
+            all += records(&view, |_| true);
+            expired += records(&view, |it| Some(Offset(it.last_offset)) < first || Some(it.min_timestamp) < oldest);
         }
         let (when, action) = match self.nodes_with_other_retention() {
             Some(nodes) => (format!("after a wait that begins once {nodes} and this node agree"), "reload every node"),
@@ -228,9 +235,8 @@ impl NodeContext {
                 (format!("at {at}, or sooner if full disks stop writes"), "run `millpond store expire`")
             }
         };
-        let problem = format!(
-            "the stricter retention removes up to {expired} of the {all} sealed records in this node's shards {when}"
-        );
+        let problem =
+            format!("the stricter retention removes up to {expired} of the {all} records in this node's shards {when}");
         let action =
             format!("To keep them, raise the limit or undo the change before then. To remove them sooner, {action}.");
         (expired > 0).then(|| warning(problem, action))

@@ -137,6 +137,19 @@ impl Settings<'_> {
         settled
     }
 
+    /// Returns the age above which a tenant's limit refuses records. While it waits, that is the limit before it. A first one
+    /// accepts at least the length of the wait, so that the backlog of a sender outlasts a mistake.
+    pub(crate) fn accepted_age(&self, tenant: &str, age: Duration) -> Duration {
+        let rule = RetentionRule { tenant: Some(tenant.to_owned()), matchers: Vec::new(), age };
+        if self.is_settled(&hiding_name(&rule)) {
+            return age;
+        }
+        let is_recorded = self.cluster.catalogue().version_of::<RuleRecord>(&hiding_name(&rule)).0 > 0;
+        let replaced = if is_recorded { Vec::new() } else { self.replaced(&[], |other| other == tenant) };
+        let earlier = self.inherited(&rule, &replaced).into_iter().filter(|it| it.matchers.is_empty());
+        earlier.map(|it| it.age).min().unwrap_or(age.max(self.delay))
+    }
+
     /// Returns what has settled of the recorded rules that `rules` lacks.
     fn replaced(&self, rules: &[RetentionRule], include: impl Fn(&str) -> bool) -> Vec<RetentionRule> {
         let records = self.cluster.catalogue().all::<RuleRecord>().into_iter().flatten().map(|record| record.value);

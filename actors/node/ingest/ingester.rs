@@ -6,12 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use millpond_core::id::{ClusterVersion, NodeId, ShardId};
 use millpond_core::limits;
 use millpond_core::protocol::{ProtocolError, TimestampBounds};
 use millpond_core::routing::ShardRoutingStrategy;
+use millpond_core::time::nanos;
 use ractor::RpcReplyPort;
 use tokio::time::Instant;
 
@@ -137,7 +139,10 @@ impl Ingester {
         let (earliest, latest) = (time.earliest, time.ceiling());
         let removal = node_state.time().without_jumps(earliest);
         // An age that waits may be a mistake, and senders do not repeat what was refused.
-        let oldest = self.context.settled_limits().policy(1).oldest(removal).max(bounds.retention_cutoff(removal));
+        let of_tenant = tenant.as_ref().zip(bounds.retention_seconds.map(Duration::from_secs));
+        let of_tenant = of_tenant.map(|(tenant, age)| self.context.settings().accepted_age(tenant, age));
+        let age = self.context.settled_limits().age.into_iter().chain(of_tenant).min();
+        let oldest = age.map(|age| removal.saturating_sub(nanos(age)));
         let now = if earliest == latest { latest } else { node_state.time().agreed(now).min(latest) };
         let acceptance = TimestampBounds { now, latest, oldest };
         self.keep_ticking();

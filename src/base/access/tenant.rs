@@ -69,13 +69,6 @@ impl TenantLimits {
         };
         bounds(self).into_iter().zip(bounds(other)).all(|(own, other)| own <= other)
     }
-
-    /// Returns the oldest timestamp that is visible and accepted at `now`, or `None` if there is no limit. Both are in nanoseconds since
-    /// the Unix epoch.
-    pub fn retention_cutoff(&self, now: i64) -> Option<i64> {
-        let kept = i128::from(self.retention_seconds?) * 1_000_000_000;
-        Some(now.saturating_sub(i64::try_from(kept).unwrap_or(i64::MAX)))
-    }
 }
 
 #[cfg(test)]

@@ -85,7 +85,7 @@ pub struct ShardView {
 impl ShardView {
     /// Returns the batches whose records are in no segment. A batch stays in memory until after the segment that contains it is published,
     /// so it may briefly be in both.
-    fn unsealed_batches(&self) -> impl Iterator<Item = &Arc<HeadBatch>> {
+    pub fn unsealed_batches(&self) -> impl Iterator<Item = &Arc<HeadBatch>> {
         let unsealed = self.segments.last().map_or(0, |last| last.meta().to.0 + 1).max(self.first.0);
         self.head.iter().filter(move |batch| batch.base().0 >= unsealed)
     }
