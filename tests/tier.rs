@@ -158,6 +158,13 @@ async fn a_directory_that_the_nodes_do_not_share_tiers_nothing_and_says_why() {
     assert!(tiered.old_files.iter().all(|file| file.exists()));
     let (records, read) = tiered.explain(1, OLD).await;
     assert!(records == OLD_RECORDS && read["requests"] == 0, "{records}: {read}");
+
+    // Nothing removes what the failed uploads may have left.
+    tiered.restart_with("").await;
+    let node = tiered.world.url(1);
+    tiered.world.run(&["delete", OLD, "--since", "30d", "--yes", "--node", &node]).await;
+    let listed = tiered.world.get(1, "/api/v1/deletes").await.text();
+    assert!(listed.contains("file:///proc/self/cwd/tier/"), "{listed}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

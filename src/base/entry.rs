@@ -311,6 +311,16 @@ impl TierEntry {
         format!("{:020}-{:020}-{}-{:016x}", self.bundle.span.from.0, self.bundle.span.to.0, self.term.0, self.nonce)
     }
 
+    /// Returns the nonce of an upload by a cluster that checks who owns its tier. Those of older builds are random in all bits.
+    pub fn owned_nonce(random: u64) -> u64 {
+        random >> 16
+    }
+
+    /// Returns true if a name that starts with the result of [`TierEntry::dir`] has a [`TierEntry::owned_nonce`].
+    pub fn is_owned(name: &str) -> bool {
+        name.split('-').nth(3).is_some_and(|nonce| nonce.starts_with("0000"))
+    }
+
     /// Parses the last offset from a name that starts with the result of [`TierEntry::dir`].
     pub fn last_offset_of(name: &str) -> Option<Offset> {
         name.split('-').nth(1)?.parse().ok().map(Offset)

@@ -49,7 +49,7 @@ pub use growth::StoredShardCount;
 pub use ownership::{Marker, NotOwned, StoreClaim};
 pub use reconcile::{MembershipStep, RaftGroupView, VoterChangeGuard};
 pub use recovery::Recovery;
-pub use unaccounted::UnaccountedObjects;
+pub use unaccounted::{SweepFacts, UnaccountedObjects};
 pub use version::UpgradeStatus;
 
 /// The oldest and newest encoding versions of commands and snapshots that this build reads.

@@ -71,6 +71,11 @@ pub enum NotOwned {
          other copies are gone and `millpond upgrade finish` has run here"
     )]
     UsedAfterUpgrade,
+    #[error(
+        "an older build has uploaded bundles that this cluster does not list, so this may be a copy of a cluster that still runs. If it \
+         is not, and `millpond upgrade finish` has run here"
+    )]
+    UsedByOlderBuild,
     #[error("it is attached read-only. If the cluster that wrote it is gone for good")]
     ReadOnly,
 }

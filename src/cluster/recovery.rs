@@ -47,6 +47,10 @@ impl Recovery {
         ClusterCommand::create_object(&format!("{:020}", self.resumed), self)
     }
 
+    pub fn is_attachment(&self) -> bool {
+        self.survivors.is_empty()
+    }
+
     pub fn tier_directory(&self) -> ClusterId {
         self.directory.unwrap_or(self.predecessor)
     }

@@ -136,6 +136,16 @@ impl Description for ShardDescription {
 }
 
 impl ClusterDescription {
+    /// Adds the `saved` requests that were made after this description, as while the tier could not be changed.
+    pub fn add_later_deletes(&mut self, saved: &[SavedDelete]) {
+        let newest = self.deletes.iter().map(|known| known.version).max();
+        for later in saved.iter().filter(|saved| Some(saved.version) > newest) {
+            if self.deletes.iter().all(|known| known.id != later.id) {
+                self.deletes.push(later.clone());
+            }
+        }
+    }
+
     /// Takes the queries that the catalogue has dropped from the `earlier` description. A shard's description may list the records until
     /// its leader has swept the tier, which it has for the `swept` requests.
     #[must_use]

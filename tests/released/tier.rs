@@ -1,6 +1,6 @@
 //! The formats of cluster version 7, and that a mixed cluster does not use them.
 
-use crate::harness::{TestCluster, WAIT_TIMEOUT, files, now, repository, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, files, metric, now, repository, wait_until};
 use crate::release::{Release, prepare_node, this_build};
 use crate::{JSON, PUSH};
 
@@ -137,4 +137,51 @@ async fn the_stores_of_a_release_get_no_new_key_ring_and_name_the_retention_that
     target.start_all().await;
     let refusal = target.run_failing(&["restore", "--from", &store, "--key-file", &key, "--to", &target.url(1)]).await;
     assert!(refusal.contains("the old cluster's file said \"kept for 30d\""), "{refusal}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
+async fn an_erasure_in_an_upgraded_copy_spares_the_bundles_of_an_original_that_runs_the_release() {
+    let tier = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", tier.path().display());
+    let tables = format!("[tier]\nurl = '{url}'\nafter = '1s'\n[deletes]\ngrace = '0s'\n");
+    let mut world = TestCluster::prepare_shards(1, 1, "[limits]\nhead_age_max = '1s'\n", &tables);
+    world.cluster.node(1).executable = Release::by_commit("9c04e4d").binary();
+    let (data, node) = (world.cluster.node(1).data.clone(), world.url(1));
+    for bundles in 1..=2 {
+        world.start_all().await;
+        world.store(1, STREAM, &[format!("line {bundles}")]).await;
+        wait_until("the segment is tiered", WAIT_TIMEOUT, async || {
+            let is_tiered = files(tier.path(), "index-0").len() == bundles && files(&data, ".blocks").is_empty();
+            is_tiered.then_some(()).ok_or_else(String::new)
+        })
+        .await;
+        world.cluster.node(1).kill().unwrap();
+        let copy = data.with_extension(bundles.to_string());
+        assert!(std::process::Command::new("cp").arg("-a").arg(&data).arg(copy).status().unwrap().success());
+    }
+    let segments = files(tier.path(), ".blocks");
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(data.with_extension("1"), &data).unwrap();
+    this_build().clone_into(&mut world.cluster.node(1).executable);
+    world.start_all().await;
+    wait_until("the later bundle is reported", WAIT_TIMEOUT, async || {
+        (metric(&world, 1, "millpond_tier_objects_unaccounted").await == 2).then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    world.run(&["upgrade", "finish", "--node", &node]).await;
+    world.run(&["delete", STREAM, "--since", "1d", "--yes", "--node", &node]).await;
+    let await_status = async |text: &str| {
+        wait_until(text, WAIT_TIMEOUT, async || {
+            let listed = world.get(1, "/api/v1/deletes").await.text();
+            if listed.contains(text) { Ok(()) } else { Err(listed) }
+        })
+        .await;
+    };
+    await_status("a cluster that still runs").await;
+    assert!(segments.iter().all(|segment| segment.exists()));
+    assert!(world.run_failing(&["store", "adopt", &url, "--node", &node]).await.contains("that this cluster lacks"));
+    world.run(&["store", "adopt", &url, "--accept-data-loss", "--node", &node]).await;
+    await_status(r#""stage":"done""#).await;
+    assert!(!segments.iter().any(|segment| segment.exists()));
 }

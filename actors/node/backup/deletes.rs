@@ -24,7 +24,8 @@ use super::peer;
 use super::run::BackupRunError;
 use super::store::{BackupStore, BackupStoreError};
 use crate::context::NodeContext;
-use crate::stores::ownership::check_adopted;
+use crate::stores::ownership::{Ownership, check_adopted};
+use crate::tier::TierDirectory;
 
 /// Saves the requests whenever they change. It runs on the leader of the metadata group.
 #[derive(Debug, Default)]
@@ -95,6 +96,7 @@ fn versions(context: &NodeContext) -> Versions {
     let cluster = context.state.cluster().current();
     let catalogue = cluster.catalogue();
     let stores = catalogue.version::<BackupLocation>().max(catalogue.version::<OriginStore>());
+    let stores = stores.max(catalogue.version::<TierDirectory>());
     (catalogue.version::<DeleteRequest>(), stores, cluster.version(), ancestors(catalogue).map_or(0, |all| all.len()))
 }
 
@@ -168,7 +170,11 @@ pub(super) async fn save_in(context: &NodeContext, store: &BackupStore) -> Resul
     }
     let (version, requests) = requests_of(&cluster)?;
     let Some(id) = cluster.id().filter(|_| version != RaftIndex(0)) else { return Ok(()) };
-    settle_inherited(store, &recoveries, &requests).await.map_err(|error| error.to_string())?;
+    // A cluster that never adopts the tier that it has attached is a drill, and the requests are those of a cluster that still runs.
+    let attached = recoveries.iter().rfind(|recovery| recovery.is_attachment());
+    if attached.is_none_or(|it| Ownership::of_former_tier(context, "", it.tier_directory()).epoch() > 0) {
+        settle_inherited(store, &recoveries, &requests).await.map_err(|error| error.to_string())?;
+    }
     update(store, id, (version, &requests)).await.map_err(|error| error.to_string())
 }
 

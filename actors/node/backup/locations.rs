@@ -5,8 +5,9 @@ use std::future::ready;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use millpond_core::backup::SavedDelete;
 use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState, NotOwned, UndecodableObject, Versioned};
-use millpond_core::config::BackupStoreUrl;
+use millpond_core::config::{BackupStoreUrl, Config};
 use millpond_core::id::{ClusterVersion, NodeId, ShardId};
 use millpond_core::limits::{
     ACCESS_APPLIED_WITHIN, BACKUP_DELETES_DEADLINE, BACKUP_HOLDERS_DEADLINE, MAINTENANCE_INTERVAL,
@@ -180,10 +181,34 @@ pub(crate) async fn open_store(
     url: BackupStoreUrl,
     may_create: bool,
 ) -> Result<BackupStore, BackupStoreError> {
+    open_with(&context.config(), url, may_create).await
+}
+
+async fn open_with(config: &Config, url: BackupStoreUrl, may_create: bool) -> Result<BackupStore, BackupStoreError> {
     let failed = BackupStoreError::Open { url: url.to_string(), why: "opening it panicked".to_owned() };
-    let key_file = context.config().node.encryption.key_file.as_ref().map(Into::into);
+    let key_file = config.node.encryption.key_file.as_ref().map(Into::into);
     let open = if may_create { BackupStore::create } else { BackupStore::open };
     tokio::task::spawn_blocking(move || open(&url, key_file)).await.unwrap_or(Err(failed))
+}
+
+/// Returns the delete requests that a described cluster has saved in its backup stores, and the URLs of those that cannot be read.
+pub(crate) async fn deletes_of(config: &Config, described: &ClusterDescription) -> (Vec<SavedDelete>, Vec<String>) {
+    let read = |url: String| async move {
+        let store = open_with(config, url.try_into().ok()?, false).await.ok()?;
+        let saved = store.saved_deletes(described.cluster).await.ok()?;
+        (!store.is_unused().await.ok()?).then_some(saved)
+    };
+    let reads: Vec<_> =
+        described.backup_stores.iter().map(|url| timeout(BACKUP_DELETES_DEADLINE, read(url.clone()))).collect();
+    let (mut saved, mut unread) = (Vec::new(), Vec::new());
+    for (url, found) in described.backup_stores.iter().zip(join_all(reads).await) {
+        let found = found.ok().flatten();
+        if found.as_ref().is_none_or(|found| found.iter().any(Result::is_err)) {
+            unread.push(url.clone());
+        }
+        saved.extend(found.into_iter().flatten().flatten());
+    }
+    (saved, unread)
 }
 
 /// Records that `writer` uses a store, and marks the store unless only that other node can.

@@ -341,7 +341,7 @@ impl BackupStore {
     pub async fn record_recoveries(&self, recoveries: &[Recovery]) -> Result<(), BackupStoreError> {
         let known = if recoveries.is_empty() { Vec::new() } else { self.successions().await? };
         // A cluster that has attached a tier may be a copy, and supersedes nothing.
-        let successions = recoveries.iter().filter(|recovery| !recovery.survivors.is_empty()).map(Succession::from);
+        let successions = recoveries.iter().filter(|recovery| !recovery.is_attachment()).map(Succession::from);
         for succession in successions.filter(|succession| !known.contains(succession)) {
             self.put_as_is(RECOVERIES, &succession.object(), Bytes::from_static(b"\n")).await?;
         }
@@ -486,9 +486,11 @@ impl BackupStore {
 
     /// Deletes the files that killed uploads have left in a directory store. No running backup is as old as they are.
     pub(super) async fn delete_unfinished(&self, now: i64) -> Result<(), BackupStoreError> {
-        for file in self.objects.list_unfinished(SEGMENTS).await.map_err(|error| self.store_error(SEGMENTS, error))? {
-            if stored(&file, now).age > millpond_core::limits::BACKUP_SAFETY {
-                self.remove(SEGMENTS, &file.name).await?;
+        for dir in RESTORED_DIRS {
+            for file in self.objects.list_unfinished(dir).await.map_err(|error| self.store_error(dir, error))? {
+                if stored(&file, now).age > millpond_core::limits::BACKUP_SAFETY {
+                    self.remove(dir, &file.name).await?;
+                }
             }
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! Makes an empty data directory a new cluster of one node that reads another cluster's tier in place. It only reads the tier, and of that
-//! only the descriptions.
+//! Makes an empty data directory a new cluster of one node that reads another cluster's tier in place. It only reads the tier's
+//! descriptions, and the delete requests in the backup stores that they name.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ use millpond_store::{Profile, Store, StoreError, StoreOptions};
 use super::staging::{self, Staging};
 use super::survivor::Survivor;
 use super::{InterruptedRecovery, RecoveryError};
-use crate::backup::locations::origin_command;
+use crate::backup::locations::{deletes_of, origin_command};
 use crate::metadata::StoredIdentity;
 use crate::runtime::supervision::ActorError;
 use crate::stores::ownership::marked_tiers;
@@ -78,6 +78,8 @@ pub struct AttachPlan {
     pub cluster: ClusterDescription,
     /// `None` for a shard without an intact description.
     pub shards: Vec<Option<ShardDescription>>,
+    /// The backup stores whose delete requests could not be read.
+    pub unread_stores: Vec<String>,
 }
 
 /// Locks the data directory and reads the tier. `wanted` is the start of a directory's name, which may be empty.
@@ -94,10 +96,12 @@ pub async fn attach(config: Config, wanted: &str) -> Result<Attachment, AttachEr
     }
     let key_file = config.node.encryption.key_file.as_ref().map(PathBuf::from);
     let store = &Store::open(&url, StoreOptions { key_file, create_dir: false, profile: Profile::Backup })?;
-    let (directory, cluster) = choose(store, wanted).await?;
+    let (directory, mut cluster) = choose(store, wanted).await?;
     if cluster.initial_shards != config.cluster.shards {
         return Err(AttachError::ShardCount(cluster.initial_shards));
     }
+    let (saved, unread_stores) = deletes_of(&config, &cluster).await;
+    cluster.add_later_deletes(&saved);
     // A request that does not compile would fail every query of the new cluster.
     for saved in cluster.deletes.iter().filter(|saved| saved.request.selection().is_some()) {
         saved.deletion().map_err(RecoveryError::in_dir(&target.dir))?;
@@ -105,7 +109,7 @@ pub async fn attach(config: Config, wanted: &str) -> Result<Attachment, AttachEr
     let read = |shard| described(store, directory, shard);
     let shards = stream::iter(0..cluster.shards).map(ShardId).map(read).buffered(limits::SHARDS as usize);
     let shards = shards.try_collect().await?;
-    Ok(Attachment::New(Box::new(AttachPlan { config, target, url, directory, cluster, shards })))
+    Ok(Attachment::New(Box::new(AttachPlan { config, target, url, directory, cluster, shards, unread_stores })))
 }
 
 async fn choose(store: &Store, wanted: &str) -> Result<(ClusterId, ClusterDescription), AttachError> {

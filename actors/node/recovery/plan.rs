@@ -326,9 +326,7 @@ impl RecoveryPlan {
         changes.push(TierDirectory { id: self.successor(), is_read_only: false }.store(catalogue));
         let (ends, unread_since) = (recovery.ends, self.is_tier_unread.then_some(now));
         changes.extend(
-            self.old_tier
-                .clone()
-                .and_then(|url| FormerTier { url, ends, unread_since, adopted_at: None }.record(catalogue)),
+            self.old_tier.clone().map(|url| FormerTier { url, ends, unread_since, adopted_at: None }.store(catalogue)),
         );
         if self.cluster.catalogue().get::<TierLocation>(TierLocation::NAME)?.is_none() {
             changes.extend(

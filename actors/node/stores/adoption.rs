@@ -4,18 +4,16 @@ use std::collections::BTreeSet;
 
 use millpond_api::backup::{AdoptRequest, LaterDeletes};
 use millpond_core::backup::SavedDelete;
-use millpond_core::cluster::{ClusterState, NotOwned, Recovery, Versioned};
+use millpond_core::cluster::{ClusterState, NotOwned, Recovery, UnaccountedObjects, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::entry::{TierEntry, segment_offsets};
 use millpond_core::id::{ClusterId, Offset, RaftIndex, ShardId};
-use millpond_core::limits;
 use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
 use millpond_core::recovery::foreign_deletes;
 use millpond_core::shard::first_local;
 use millpond_core::storage::tier::shard_prefix;
 use serde::Serialize;
-use tokio::time::timeout;
 
 use super::StoreChangeError::{Refused, Unavailable};
 use super::{Outcome, hidden_deletes};
@@ -137,11 +135,12 @@ impl StorageHandle {
                 request.url
             )));
         }
-        let other: Option<ClusterDescription> = unless_damaged(other)?;
-        let was_used = matches!(
-            checked,
-            Err(OwnershipError::NotOwned { why: NotOwned::UsedByCopy | NotOwned::UsedAfterUpgrade, .. })
-        );
+        let mut other: Option<ClusterDescription> = unless_damaged(other)?;
+        let was_used =
+            matches!(
+                checked,
+                Err(OwnershipError::NotOwned { why: NotOwned::UsedByCopy | NotOwned::UsedAfterUpgrade, .. })
+            ) || cluster.catalogue().all::<UnaccountedObjects>()?.iter().any(|shard| shard.value.has_original);
         let unlisted = self.unlisted_records(&*store, directory, other.as_ref(), was_used).await?;
         if unlisted > 0
             && !request.accept_data_loss
@@ -155,6 +154,9 @@ impl StorageHandle {
             )));
         }
         check_loss(unlisted, request)?;
+        if let Some(other) = &mut other {
+            self.complete_deletes(cluster, other).await?;
+        }
         if let Some(attached) = cluster.catalogue().recoveries()?.pop().filter(|_| directory.is_read_only) {
             let undescribed = records_beyond(&*store, directory.id, &attached.ends).await?;
             if undescribed > 0 && !request.accept_data_loss {
@@ -168,7 +170,7 @@ impl StorageHandle {
         }
         let mut unapplied = Vec::new();
         if let Some(other) = other {
-            unapplied = self.with_queries(foreign_deletes(cluster.catalogue(), other.deletes.clone())?, &other).await;
+            unapplied = foreign_deletes(cluster.catalogue(), other.deletes)?;
             self.take_over(cluster, unapplied.clone(), request).await?;
             unapplied.retain(|saved| {
                 request.later_deletes == Some(LaterDeletes::Apply) && saved.request.selection().is_none()
@@ -189,24 +191,23 @@ impl StorageHandle {
         Ok(unapplied)
     }
 
-    /// Replaces the finished requests with their copies in the backup stores, which keep the query for as long as a backup has the records.
-    async fn with_queries(&self, mut requests: Vec<SavedDelete>, other: &ClusterDescription) -> Vec<SavedDelete> {
-        for url in other.backup_stores.iter().cloned().flat_map(BackupStoreUrl::try_from) {
-            if requests.iter().all(|saved| saved.request.selection().is_some()) {
-                break;
-            }
-            let read = async {
-                locations::open_store(&self.context, url, false).await.ok()?.saved_deletes(other.cluster).await.ok()
-            };
-            let copies = timeout(limits::BACKUP_DELETES_DEADLINE, read).await.ok().flatten().unwrap_or_default();
-            for copy in copies.into_iter().flatten() {
-                if let Some(saved) = requests.iter_mut().find(|it| it.id == copy.id && it.request.selection().is_none())
-                {
-                    *saved = copy;
-                }
+    /// Completes a description's requests from the backup stores, which keep a query for as long as a backup has the records.
+    async fn complete_deletes(&self, cluster: &ClusterState, other: &mut ClusterDescription) -> Outcome {
+        let is_attached = self.directory()?.is_read_only;
+        let lacks_query = |saved: &SavedDelete| saved.request.selection().is_none();
+        if !is_attached && !foreign_deletes(cluster.catalogue(), other.deletes.clone())?.iter().any(lacks_query) {
+            return Ok(());
+        }
+        let (copies, _) = locations::deletes_of(&self.context.config(), other).await;
+        if is_attached {
+            other.add_later_deletes(&copies);
+        }
+        for copy in copies {
+            if let Some(saved) = other.deletes.iter_mut().find(|it| it.id == copy.id && lacks_query(it)) {
+                *saved = copy;
             }
         }
-        requests
+        Ok(())
     }
 
     /// Counts the records in the bundles that this cluster neither lists nor has dropped. A listing stands in for a lost description,
@@ -313,6 +314,11 @@ impl StorageHandle {
             // Such a refusal advises an adoption.
             let checked = BackupLocation::new(url, self.context.env.node).check(&self.context, store).await;
             is_known |= matches!(checked, Err(OwnershipError::NotOwned { .. }));
+            // The attachment may have been unable to read this store.
+            if let Some(attached) = cluster.catalogue().recoveries()?.pop().filter(Recovery::is_attachment) {
+                let saved = store.saved_deletes(attached.predecessor).await?;
+                self.take_over(cluster, saved.into_iter().flatten().collect(), request).await?;
+            }
             let saved: Vec<_> = store.saved_deletes(id).await?.into_iter().flatten().collect();
             for ignored in self.take_over(cluster, saved.clone(), request).await? {
                 store.remove_saved_delete(id, &ignored.id).await?;

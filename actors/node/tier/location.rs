@@ -56,7 +56,7 @@ pub fn copies_dir(directory: ClusterId) -> String {
     format!("copies/{directory}")
 }
 
-/// A directory that may have copies of the cluster's records: that of a predecessor, or its own before a move.
+/// A directory that may have copies of the cluster's records: that of a predecessor, or its own before a move or its first upload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerTier {
     /// The result of [`directory_url`].
@@ -92,8 +92,11 @@ impl FormerTier {
 
     /// Returns the command that records it, unless its URL is recorded.
     pub fn record(self, catalogue: &Catalogue) -> Option<ClusterCommand> {
-        let name = Self::name(&self.url);
-        (catalogue.version_of::<Self>(&name).0 == 0).then(|| ClusterCommand::create_object(&name, &self))
+        (catalogue.version_of::<Self>(&Self::name(&self.url)).0 == 0).then(|| self.store(catalogue))
+    }
+
+    pub fn store(&self, catalogue: &Catalogue) -> ClusterCommand {
+        catalogue.put(&Self::name(&self.url), self)
     }
 
     /// Returns its directory, if that is in the tier at `url`.

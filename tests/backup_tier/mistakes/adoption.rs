@@ -730,3 +730,48 @@ async fn a_short_wait_does_not_apply_at_once_after_an_attachment() {
     source.restart(|_, settings| settings.replace(table, "")).await;
     assert_eq!(records_of(&source.world, "api").await.len(), 2 * EACH);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancellation_in_a_drill_does_not_reach_the_backups_of_the_cluster_that_it_has_attached() {
+    let mut source = Source::start(1, "1h").await;
+    let (kept, (id, _)) = (unmarked(&records_of(&source.world, "api").await), source.back_up(1, "backups").await);
+    let request = source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    source.attach_standby().await;
+    source.restart(roll_back).await;
+    source.world.run(&["delete", "cancel", &request, "--node", &source.world.url(1)]).await;
+    source.back_up(1, "backups").await;
+    assert_eq!(source.restore(&id).await.0, kept);
+    source.change_store(&["adopt", &url(&source.path("tier"))]).await.unwrap();
+    source.wait_for_saved_requests(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_only_a_backup_store_has_is_taken_over_by_an_attachment_or_an_adoption() {
+    for is_mounted in [true, false] {
+        let mut source = Source::start(1, "1h").await;
+        source.back_up(1, "backups").await;
+        source.wait_until_attachable("40 records").await;
+        let [tier, other, backups] = ["tier", "other", "backups"].map(|name| url(&source.path(name)));
+        // During a move, the tier is not changed.
+        source.restart(|_, settings| settings.replace(&tier, &other)).await;
+        let request = source.delete_marked().await;
+        source.wait_for_saved_requests(1).await;
+        source.world.cluster.node(1).kill().unwrap();
+        let file = source.world.path_of("cluster.toml");
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace(&other, &tier)).unwrap();
+        let place = source.path(if is_mounted { "backups" } else { "away" });
+        fs::rename(source.path("backups"), &place).unwrap();
+        source.wait_until_attachable(if is_mounted { &request } else { "unreadable or empty" }).await;
+        source.lose_and_attach().await;
+        fs::rename(&place, source.path("backups")).unwrap();
+        if !is_mounted {
+            source.assert_refused(&["adopt", &tier], &request).await;
+            source.assert_refused(&["adopt", &backups], &request).await;
+            source.change_store(&["adopt", &backups, "--later-deletes", "apply"]).await.unwrap();
+        }
+        let records = records_of(&source.world, "api").await;
+        assert!(records.len() == EACH && records == unmarked(&records), "{records:?}");
+        source.change_store(&["adopt", &tier]).await.unwrap();
+    }
+}

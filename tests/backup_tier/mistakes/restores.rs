@@ -136,13 +136,16 @@ async fn a_backup_that_fails_still_frees_the_deleted_ones() {
     let source = Source::start(1, "1h").await;
     let ((id, _), store) = (source.back_up(1, "backups").await, source.path("backups"));
     source.world.run(&["backup", "delete", &url(&store), "--backup", &id, "-y"]).await;
+    let unfinished = store.join("deletes/killed.json#1");
+    fs::create_dir_all(store.join("deletes")).unwrap();
+    fs::write(&unfinished, MARKER).unwrap();
     age_by_a_month(&store);
     // No backup can announce itself through a dangling link.
     fs::remove_dir_all(store.join("running")).unwrap();
     std::os::unix::fs::symlink(source.path("nowhere"), store.join("running")).unwrap();
     assert!(!files(&store.join("segments"), "").is_empty());
     source.refused_backup().await;
-    assert!(files(&store.join("segments"), "").is_empty());
+    assert!(files(&store.join("segments"), "").is_empty() && !unfinished.exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -467,6 +470,8 @@ async fn an_offset_of_the_old_cluster_stands_for_the_first_record_that_retention
         let resumed = new.connect().await.fetch("orders", 0, position, Duration::ZERO).await.unwrap().unwrap().messages;
         assert_eq!(resumed.into_iter().map(|message| message.value.unwrap()).collect::<Vec<_>>(), ["a", "b"]);
     }
+    let foreign = new.connect().await.fetch("orders", 0, overtaken + (1 << 40), Duration::ZERO).await.unwrap();
+    assert_eq!(foreign.err(), Some(44), "POLICY_VIOLATION, after which no client skips to the end");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -410,6 +410,7 @@ impl VerifyJob<'_> {
                 Err(error @ BackupStoreError::Key(_)) => return Err(error.into()),
                 Err(error) => {
                     self.progress.println(&format!("{shard}, offsets {} to {}: {error}", list.from, list.to));
+                    self.progress.println("its segments were not checked, so verify the next backup too");
                     self.bytes = self.bytes.saturating_add(list.segment_bytes);
                     self.wrong = self.wrong.saturating_add(list.segments.max(1));
                     return Ok(());

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use millpond_core::cluster::{ClusterCommand, NotOwned, UnaccountedObjects};
+use millpond_core::cluster::{NotOwned, SweepFacts, UnaccountedObjects};
 use millpond_core::entry::{RaftPosition, TierEntry};
 use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
@@ -250,23 +250,28 @@ impl Sweeper {
             Some(_) | None => barrier.term,
         };
         drop(permit);
-        let mut audit = tier::audit(&tier, term, objects);
+        let audit = tier::audit(&tier, term, objects);
         let missing = report_missing(worker, shard, &audit.incomplete).await?;
 
         let listed = self.listed.iter().map(TierEntry::dir);
         let own: BTreeSet<String> = listed.chain(self.held.iter().cloned()).chain(uploads.iter().cloned()).collect();
         let held_until = Self::hold(worker, &view, &audit.orphans, is_purging);
-        let mut held = BTreeSet::new();
-        audit.orphans.retain(|name| {
-            let dir = name.split_once('/').map(|(dir, _)| dir.to_owned());
-            // A new leader does not know which orphans the last one has held.
-            let dir =
-                dir.filter(|dir| held_until.is_some() && (is_purging || own.contains(dir)) && !uploads.contains(dir));
-            dir.map(|dir| held.insert(dir)).is_none()
-        });
-        let is_own = |name: &String| is_purging || name.split_once('/').is_some_and(|(dir, _)| own.contains(dir));
+        let is_own = |name: &String| own.contains(dir_of(name));
         let (mut due, mut kept): (Vec<_>, Vec<_>) = audit.orphans.into_iter().partition(is_own);
-        let (waits, record) = observe_unaccounted(worker, &view, &kept)?;
+        let (facts, name) = (sweep_facts(worker, &view), shard.0.to_string());
+        let catalogue = worker.context().state.cluster().current().catalogue().clone();
+        let recorded = catalogue.get::<UnaccountedObjects>(&name).map_err(JobError::failed)?;
+        let recorded = recorded.map(|it| it.value).unwrap_or_default();
+        // A new leader does not know which orphans the last one has held.
+        if is_purging {
+            due.append(&mut kept);
+        }
+        let waits = recorded.observe(&kept, facts);
+        let is_spared = |name: &String| waits.has_original && facts.may_be_shared(name);
+        let is_upload = |name: &String| uploads.iter().any(|dir| dir == dir_of(name));
+        kept.extend(due.extract_if(.., |name| is_spared(name) && !is_upload(name)));
+        let held = due.extract_if(.., |name| held_until.is_some() && !is_upload(name));
+        let held: BTreeSet<String> = held.map(|name| dir_of(&name).to_owned()).collect();
         let removal_time = worker.context().removal_time();
         let time_left = |name: &String| waits.time_left(name, delay, removal_time);
         due.extend(kept.extract_if(.., |name| time_left(name) == Some(Duration::ZERO)));
@@ -275,8 +280,8 @@ impl Sweeper {
         self.describe(worker, barrier, &view).await?;
         worker.own_tier(if due.is_empty() && held.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
         // No wait begins in a store that is not this cluster's.
-        if let Some(record) = record {
-            change_catalogue(worker.context(), record).await.map_err(JobError::waiting)?;
+        if waits != recorded {
+            change_catalogue(worker.context(), catalogue.put(&name, &waits)).await.map_err(JobError::waiting)?;
         }
         if !due.is_empty() {
             check_name(worker.context(), |_| true).await.map_err(JobError::failed)?;
@@ -304,6 +309,9 @@ impl Sweeper {
         self.due_at = sooner.fold(Instant::now() + interval, Instant::min);
         self.kept_for = (!kept.is_empty() || !held.is_empty()).then_some(delay);
         (self.listed, self.held) = (tier, held);
+        if is_purging && !kept.is_empty() {
+            return Err(JobError::failed(Ownership::of_tier(worker.context()).refusal(NotOwned::UsedByOlderBuild)));
+        }
         if is_purging && !self.held.is_empty() {
             return Err(JobError::waiting(
                 "old bundles stay for ten minutes after a start, in case this cluster is a copy",
@@ -313,21 +321,23 @@ impl Sweeper {
     }
 }
 
-/// Returns the waits of a shard's orphans of unknown origin, and the command that records them if they have changed.
-fn observe_unaccounted(
-    worker: &Worker,
-    view: &ShardView,
-    objects: &[String],
-) -> Result<(UnaccountedObjects, Option<ClusterCommand>), JobError> {
+fn dir_of(object: &str) -> &str {
+    object.split_once('/').map_or(object, |(dir, _)| dir)
+}
+
+fn sweep_facts(worker: &Worker, view: &ShardView) -> SweepFacts {
     let context = worker.context();
-    let cluster = context.state.cluster().current();
-    let name = view.shard.0.to_string();
-    let recorded = cluster.catalogue().get::<UnaccountedObjects>(&name).map_err(JobError::failed)?;
-    let recorded = recorded.map(|it| it.value).unwrap_or_default();
-    let shared_from = context.state.time().accepted_retention().is_none_or(|it| it.is_inherited).then_some(view.first);
-    let waits = recorded.observe(objects, Ownership::of_tier(context).epoch(), shared_from, context.now());
-    let record = (waits != recorded).then(|| cluster.catalogue().put(&name, &waits));
-    Ok((waits, record))
+    SweepFacts {
+        epoch: Ownership::of_tier(context).epoch(),
+        inherited_from: context
+            .state
+            .time()
+            .accepted_retention()
+            .is_none_or(|it| it.is_inherited)
+            .then_some(view.first),
+        is_erasing: context.state.deletes().active().is_ok_and(|it| !it.erasing.is_empty() || !it.purging.is_empty()),
+        now: context.now(),
+    }
 }
 
 fn report_unaccounted(worker: &Worker, shard: ShardId, kept: &[String]) {

@@ -3,12 +3,13 @@
 //! One segment is in memory at a time. An upload that fails leaves orphans, which the tierer removes. The caller must hold the permit.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use millpond_core::block::bloom;
-use millpond_core::cluster::ClusterCommand;
+use millpond_core::cluster::{ClusterCommand, ClusterState};
 use millpond_core::entry::{BundleMeta, RaftPosition, SegmentMeta, TierEntry};
 use millpond_core::id::{NodeId, RaftIndex, ShardId, Term};
 use millpond_core::query::ShardView;
@@ -28,10 +29,10 @@ use crate::maintenance::control::propose_locally;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::maintenance::report::ProbeTier;
-use crate::metadata::catalogue::change_catalogue;
+use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
 use crate::shards::state_machine::{self, IndexedBlocks, StateMachineError};
-use crate::stores::ownership::TierUse;
-use crate::tier::TierLocation;
+use crate::stores::ownership::{Ownership, TierUse};
+use crate::tier::{FormerTier, TierLocation};
 
 /// An upload in progress.
 pub(super) struct Upload<'w> {
@@ -142,7 +143,21 @@ impl<'w> Upload<'w> {
     ) -> Result<Self, JobError> {
         worker.own_tier(TierUse::Check).await?;
         let span = SegmentMeta::joined(&segments).expect("the segments of a bundle are adjacent");
-        let (bundle, nonce) = (BundleMeta { span, segments: 0, file_bytes: 0 }, worker.context().env.random.next_u64());
+        let context = worker.context();
+        let bundle = BundleMeta { span, segments: 0, file_bytes: 0 };
+        let mut nonce = context.env.random.next_u64();
+        if Ownership::of_tier(context).is_supported() {
+            nonce = TierEntry::owned_nonce(nonce);
+            // Until an upload is committed, the URL may be changed, and deletes must name what a failed one has left there.
+            if let Some(url) = context.tier.directory_url().filter(|_| context.tier.recorded_url().is_none()) {
+                let record = |cluster: Arc<ClusterState>| {
+                    ready(Ok::<_, CatalogueError>(FormerTier::at(url.clone()).record(cluster.catalogue())))
+                };
+                update_catalogue(context, context.state.cluster().current(), record)
+                    .await
+                    .map_err(JobError::waiting)?;
+            }
+        }
         let target = TieredBundle { shard, entry: TierEntry { bundle, term, nonce } };
         worker.storage.progress.lock().uploads.entry(shard).or_default().push(target.entry.dir());
         Ok(Self {
@@ -217,6 +232,11 @@ impl<'w> Upload<'w> {
             _ => return Err(JobError::failed("another node has recorded another URL for the tier")),
         }
         worker.own_tier(TierUse::Change).await?;
+        let own = context.tier.directory_url().unwrap_or_default();
+        let forget = |cluster: Arc<ClusterState>| {
+            ready(FormerTier::get(cluster.catalogue(), &own).map(|it| Some(it?.remove())).map_err(CatalogueError::from))
+        };
+        update_catalogue(context, context.state.cluster().current(), forget).await.map_err(JobError::waiting)?;
         // If the share was away for a moment, some objects are only in its mount point.
         let is_complete =
             tier::audit(&[entry], entry.term, context.tier.list_upload(shard, &entry).await?).incomplete.is_empty();

@@ -89,7 +89,7 @@ fn show(plan: &AttachPlan) -> Result<()> {
         (spans.iter().map(|it| it.min_timestamp).min(), spans.iter().map(|it| it.max_timestamp).max());
     let mut kept = vec![
         format!(
-            "{} in {} ({}), from {} to {}.",
+            "{} in {} ({}), from {} to {}. Erased records count too.",
             pluralize(spans.iter().map(|span| span.summary().rows).sum(), "records"),
             pluralize(spans.len() as u64, "bundles"),
             human_bytes(spans.iter().map(|span| span.bytes).sum()),
@@ -114,8 +114,10 @@ fn show(plan: &AttachPlan) -> Result<()> {
     missing.extend(
         unread.map(|(shard, _)| format!("All records of shard {shard}: its description is missing or damaged.")),
     );
-    let warning =
-        "Deleted records return if the request was made while the tier could not be changed, or after this copy of it.";
+    let of_store =
+        |url| format!("Delete requests that only {url} has, which is unreadable or empty. Adopt it to get them.");
+    missing.extend(plan.unread_stores.iter().map(of_store));
+    let warning = "Deleted records return if the request was made while the tier could not be changed, or after this copy of it, unless a backup store has it.";
     let stores = format!(
         "Deletes will reach these backup stores: {}. Run `millpond store adopt` for any other.",
         listed(&old.backup_stores)

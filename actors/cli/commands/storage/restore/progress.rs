@@ -91,7 +91,7 @@ impl RestoreTarget {
         let keeps_partitions = origin.as_ref().is_some_and(|origin| origin.ends.len() == shards);
         if let Some(ends) = origin.as_ref().map(|origin| origin.ends.len()).filter(|_| !keeps_partitions) {
             eprintln!(
-                "warning: the backup has {ends} shards and this cluster {shards}, so Kafka's messages change their partition"
+                "warning: the number of shards is {ends} in the backup and {shards} here, so Kafka's messages change their partition"
             );
         }
         let new =
