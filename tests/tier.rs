@@ -282,3 +282,18 @@ async fn an_upload_whose_object_has_left_the_store_since_it_was_read_back_is_not
     tiered.wait_until_deleted(&tiered.old_files).await;
     assert_eq!(tiered.explain(1, OLD).await.0, OLD_RECORDS);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bundle_is_described_before_the_next_one_is_uploaded() {
+    let mut tiered = TierWorld::start(1, String::new).await;
+    let dir = tempfile::tempdir().unwrap();
+    tiered.restart_with(&tier_settings(&format!("file://{}", dir.path().display()))).await;
+    tiered.wait_until_deleted(&tiered.old_files).await;
+    let written = |path: &std::path::PathBuf| Some(fs::metadata(path).ok()?.modified().unwrap());
+    let last_upload = files(dir.path(), ".blocks").into_iter().max_by_key(written).unwrap();
+    let last_shard = last_upload.ancestors().nth(2).unwrap();
+    for shard in (0..SHARDS).map(|shard| shard.to_string()).filter(|shard| !last_shard.ends_with(shard)) {
+        let descriptions = files(&last_shard.with_file_name("descriptions").join(shard), "");
+        assert!(descriptions.iter().map(written).max().unwrap() <= written(&last_upload), "{descriptions:?}");
+    }
+}

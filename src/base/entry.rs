@@ -311,14 +311,15 @@ impl TierEntry {
         format!("{:020}-{:020}-{}-{:016x}", self.bundle.span.from.0, self.bundle.span.to.0, self.term.0, self.nonce)
     }
 
-    /// Returns the nonce of an upload by a cluster that checks who owns its tier. Those of older builds are random in all bits.
-    pub fn owned_nonce(random: u64) -> u64 {
-        random >> 16
+    /// Returns a nonce whose first 16 bits stand for the cluster's name. Those of older builds are random in all bits.
+    pub fn tagged_nonce(cluster: &str, random: u64) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(cluster.as_bytes()) << 48 | random >> 16
     }
 
-    /// Returns true if a name that starts with the result of [`TierEntry::dir`] has a [`TierEntry::owned_nonce`].
-    pub fn is_owned(name: &str) -> bool {
-        name.split('-').nth(3).is_some_and(|nonce| nonce.starts_with("0000"))
+    /// Returns true if a name that starts with the result of [`TierEntry::dir`] has a [`TierEntry::tagged_nonce`] of this cluster.
+    pub fn is_tagged(cluster: &str, name: &str) -> bool {
+        let tag = format!("{:04x}", Self::tagged_nonce(cluster, 0) >> 48);
+        name.split('-').nth(3).is_some_and(|nonce| nonce.starts_with(&tag))
     }
 
     /// Parses the last offset from a name that starts with the result of [`TierEntry::dir`].

@@ -60,8 +60,7 @@ pub struct AcceptedRetention {
     pub clock: Option<WatchedClock>,
     #[serde(default)]
     pub delay: AcceptedDelay,
-    /// Whether an older build ran this cluster, and no operator has ended the waits since. The cluster may then be a copy of one that
-    /// still runs that build.
+    /// Whether the record was first made before cluster version 11.
     #[serde(default)]
     pub is_inherited: bool,
 }

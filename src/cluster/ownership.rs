@@ -72,10 +72,10 @@ pub enum NotOwned {
     )]
     UsedAfterUpgrade,
     #[error(
-        "an older build has uploaded bundles that this cluster does not list, so this may be a copy of a cluster that still runs. If it \
+        "it has bundles that this cluster neither lists nor recognizes, so this may be a copy of a cluster that still runs. If it \
          is not, and `millpond upgrade finish` has run here"
     )]
-    UsedByOlderBuild,
+    ForeignBundles,
     #[error("it is attached read-only. If the cluster that wrote it is gone for good")]
     ReadOnly,
 }

@@ -29,7 +29,7 @@ pub struct Recovery {
     pub ends: Vec<u64>,
     /// The offset at which every shard continued.
     pub resumed: u64,
-    /// The ids of the delete requests that the successor began with. It may have cancelled some since.
+    /// The ids of the delete requests that the successor has taken over. It may have cancelled some since.
     #[serde(default)]
     pub deletes: BTreeSet<String>,
     /// The clusters whose records the predecessor had, if its catalogue is lost.

@@ -3,6 +3,7 @@
 //! The start of each wait is in the catalogue, so that neither a restart nor a new leader shortens or restarts it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use millpond_base::entry::TierEntry;
@@ -20,31 +21,35 @@ pub struct UnaccountedObjects {
     epoch: u64,
     /// When each bundle's directory, or each unfinished write, was first seen, in nanoseconds since the Unix epoch.
     since: BTreeMap<String, i64>,
-    /// Whether an older build has uploaded a whole bundle that this cluster never listed. Even an erasure then spares that build's objects.
+    /// Whether another cluster seems to upload here. Until an adoption, even an erasure then spares what that one may need.
     pub has_original: bool,
 }
 
 /// What a sweep knows besides the names of the objects.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct SweepFacts {
+    pub cluster: String,
     pub epoch: u64,
-    /// The shard's first offset, if an older build has run the cluster. That marks no store and notices no copy, so this cluster may be
-    /// the copy of an original that still runs it.
-    pub inherited_from: Option<Offset>,
-    /// Whether an erasure is under way, for which an earlier leader may have replaced bundles.
-    pub is_erasing: bool,
+    /// Whether the cluster is older than markers. It may then be the copy of an original that writes none, and notices no copy.
+    pub is_inherited: bool,
+    /// The offsets that the shard has.
+    pub offsets: Range<Offset>,
+    /// During an erasure, the end of the listed bundles, of which an earlier leader may have replaced some.
+    pub replaced_below: Option<Offset>,
     pub now: i64,
 }
 
 impl SweepFacts {
-    fn shared_from(&self) -> Option<Offset> {
-        self.inherited_from.filter(|_| self.epoch == 0)
+    /// Returns true if an object has not expired here, so that an original would still need it.
+    pub fn is_retained(&self, object: &str) -> bool {
+        TierEntry::last_offset_of(object) >= Some(self.offsets.start)
     }
 
-    /// Returns true if an original on an older build may still need the object.
-    pub fn may_be_shared(&self, object: &str) -> bool {
-        self.shared_from().is_some_and(|first| TierEntry::last_offset_of(object) >= Some(first))
-            && !TierEntry::is_owned(object)
+    /// Returns true for the index, which is uploaded last, of a bundle that does not seem to be this cluster's.
+    fn shows_original(&self, object: &str) -> bool {
+        let last = TierEntry::last_offset_of(object);
+        let is_foreign = last >= Some(self.offsets.end) || !TierEntry::is_tagged(&self.cluster, object);
+        object.ends_with("/index-0") && self.is_retained(object) && is_foreign && last >= self.replaced_below
     }
 }
 
@@ -58,16 +63,16 @@ fn wait_name(object: &str) -> &str {
 }
 
 impl UnaccountedObjects {
-    /// Returns the waits of exactly these objects, of which the new ones begin now. One that may be shared waits for an adoption first.
+    /// Returns the waits of exactly these objects, of which the new ones begin now. Those that are spared have none.
     #[must_use]
-    pub fn observe(&self, objects: &[String], facts: SweepFacts) -> Self {
-        let SweepFacts { epoch, now, .. } = facts;
-        let (shared, others): (Vec<_>, Vec<_>) = objects.iter().partition(|object| facts.may_be_shared(object));
-        // The index is uploaded last.
-        let shows_original = !facts.is_erasing && shared.iter().any(|object| object.ends_with("/index-0"));
-        let has_original = shows_original || self.has_original && facts.shared_from().is_some();
+    pub fn observe(&self, objects: &[String], facts: &SweepFacts) -> Self {
+        let SweepFacts { epoch, now, .. } = *facts;
+        let has_original = facts.is_inherited
+            && epoch == 0
+            && (self.has_original || objects.iter().any(|it| facts.shows_original(it)));
+        let others = objects.iter().filter(|object| !has_original || !facts.is_retained(object));
         let start = |name: &str| self.since.get(name).filter(|_| self.epoch == epoch).map_or(now, |it| now.min(*it));
-        let names: BTreeSet<_> = others.into_iter().map(|object| wait_name(object)).collect();
+        let names: BTreeSet<_> = others.map(|object| wait_name(object)).collect();
         let since: BTreeMap<_, _> =
             names.into_iter().take(TIER_UNACCOUNTED_MAX).map(|name| (name.to_owned(), start(name))).collect();
         Self { epoch: if since.is_empty() { self.epoch } else { epoch }, since, has_original }
@@ -95,25 +100,38 @@ mod tests {
     #[test]
     fn a_wait_continues_from_its_record_until_an_adoption_restarts_it() {
         let objects = ["0-9-1-a/index-0#1", "0-9-1-a/index-0"].map(String::from);
-        let first = UnaccountedObjects::default().observe(&objects[..1], at(10, 0));
-        let later = UnaccountedObjects::decode(&first.encode()).unwrap().observe(&objects, at(70, 0));
+        let first = UnaccountedObjects::default().observe(&objects[..1], &at(10, 0));
+        let later = UnaccountedObjects::decode(&first.encode()).unwrap().observe(&objects, &at(70, 0));
         assert_eq!([0, 1].map(|at| left(&later, &objects[at], 110)), [Some(0), Some(60)]);
-        assert_eq!(left(&later.observe(&objects, at(110, 7)), &objects[0], 110), Some(100));
-        assert_eq!(later.observe(&[], at(110, 7)), UnaccountedObjects::default());
+        assert_eq!(left(&later.observe(&objects, &at(110, 7)), &objects[0], 110), Some(100));
+        assert_eq!(later.observe(&[], &at(110, 7)), UnaccountedObjects::default());
     }
 
     #[test]
-    fn what_an_original_on_an_older_build_may_have_uploaded_stays_until_it_expires_or_is_adopted() {
-        let own = format!("10-19-1-{:016x}/index-0", TierEntry::owned_nonce(u64::MAX));
-        let objects = ["0-9-1-a/index-0", &own, "10-19-1-b/10-19.blocks", "10-19-1-b/index-0"].map(String::from);
-        let facts = SweepFacts { inherited_from: Some(Offset(10)), ..SweepFacts::default() };
-        let erasing = SweepFacts { is_erasing: true, ..facts };
+    fn only_a_whole_bundle_of_another_cluster_shows_an_original_whose_objects_stay_until_an_adoption() {
+        let offsets = Offset(10)..Offset(30);
+        let facts = SweepFacts { cluster: "logs".to_owned(), is_inherited: true, offsets, ..SweepFacts::default() };
+        let erasing = SweepFacts { replaced_below: Some(Offset(20)), ..facts.clone() };
+        let object = |last, cluster, file| format!("0-{last}-1-{:016x}/{file}", TierEntry::tagged_nonce(cluster, 7));
         let none = UnaccountedObjects::default();
-        assert!(!none.observe(&objects[..3], facts).has_original && !none.observe(&objects, erasing).has_original);
-        let waits = none.observe(&objects, facts).observe(&objects, erasing);
-        assert_eq!([0, 1, 2].map(|at| left(&waits, &objects[at], 1_000)), [Some(0), Some(0), None]);
-        let adopted = waits.observe(&objects, SweepFacts { epoch: 7, ..facts });
-        assert!(waits.has_original && !adopted.has_original);
-        assert_eq!(left(&adopted, &objects[2], 1_000), Some(0));
+        for (object, expected) in [
+            (object(9, "other", "index-0"), [false, false]),
+            (object(19, "other", "index-0"), [true, false]),
+            (object(29, "other", "index-0"), [true, true]),
+            (object(29, "other", "0-29.blocks"), [false, false]),
+            (object(29, "logs", "index-0"), [false, false]),
+            (object(39, "logs", "index-0"), [true, true]),
+        ] {
+            let objects = [object];
+            assert_eq!(
+                [&facts, &erasing].map(|facts| none.observe(&objects, facts).has_original),
+                expected,
+                "{objects:?}"
+            );
+        }
+        let objects = [9, 19].map(|last| object(last, "other", "index-0"));
+        let waits = none.observe(&objects, &facts).observe(&objects, &erasing);
+        assert_eq!([0, 1].map(|at| left(&waits, &objects[at], 1_000)), [Some(0), None]);
+        assert_eq!(left(&waits.observe(&objects, &SweepFacts { epoch: 7, ..facts }), &objects[1], 1_000), Some(0));
     }
 }

@@ -69,7 +69,7 @@ pub fn foreign_deletes(
     let forgotten_before = done().min().filter(|_| done().count() >= DELETES_FINISHED_KEPT);
     let mut known: BTreeSet<String> = requests.into_iter().map(|request| request.name).collect();
     known.extend(inherited_delete_ids(catalogue)?);
-    saved.retain(|saved| Some(saved.request.created) >= forgotten_before && !known.contains(&saved.id));
+    saved.retain(|saved| Some(saved.request.created) >= forgotten_before && known.insert(saved.id.clone()));
     Ok(saved)
 }
 

@@ -44,6 +44,9 @@ pub struct ClusterDescription {
     pub tenants: BTreeMap<String, TenantLimits>,
     /// All requests in the catalogue. The finished ones tell a rolled-back cluster what it has missed.
     pub deletes: Vec<SavedDelete>,
+    /// The entry that last changed them. A request up to it that is not among them was cancelled.
+    #[serde(default)]
+    pub deletes_version: RaftIndex,
     pub recoveries: Vec<Recovery>,
     pub offset_base: OffsetBase,
     /// The directories of other tiers that may have the cluster's records, as URLs.
@@ -136,14 +139,15 @@ impl Description for ShardDescription {
 }
 
 impl ClusterDescription {
-    /// Adds the `saved` requests that were made after this description, as while the tier could not be changed.
-    pub fn add_later_deletes(&mut self, saved: &[SavedDelete]) {
-        let newest = self.deletes.iter().map(|known| known.version).max();
-        for later in saved.iter().filter(|saved| Some(saved.version) > newest) {
-            if self.deletes.iter().all(|known| known.id != later.id) {
-                self.deletes.push(later.clone());
-            }
-        }
+    /// Adds the `saved` requests that its cluster made after it, as while the tier could not be changed. Returns those that only
+    /// other clusters have, which may be copies.
+    pub fn add_later_deletes(&mut self, saved: &[SavedDelete]) -> Vec<SavedDelete> {
+        let mut known: BTreeSet<String> = self.deletes.iter().map(|known| known.id.clone()).collect();
+        let (own, mut others): (Vec<_>, Vec<_>) = saved.iter().cloned().partition(|it| it.cluster == self.cluster.0);
+        self.deletes
+            .extend(own.into_iter().filter(|it| it.version > self.deletes_version && known.insert(it.id.clone())));
+        others.retain(|it| known.insert(it.id.clone()));
+        others
     }
 
     /// Takes the queries that the catalogue has dropped from the `earlier` description. A shard's description may list the records until

@@ -165,6 +165,7 @@ fn a_description_keeps_the_query_of_a_purging_request_until_the_shards_are_swept
             offset_base,
             former_tiers,
             backup_stores,
+            deletes_version: RaftIndex(1),
             ancestors: [].into(),
             groups: Vec::new(),
             waits: Vec::new(),

@@ -170,6 +170,7 @@ async fn an_erasure_in_an_upgraded_copy_spares_the_bundles_of_an_original_that_r
     })
     .await;
     world.run(&["upgrade", "finish", "--node", &node]).await;
+    world.end_waits(1).await;
     world.run(&["delete", STREAM, "--since", "1d", "--yes", "--node", &node]).await;
     let await_status = async |text: &str| {
         wait_until(text, WAIT_TIMEOUT, async || {

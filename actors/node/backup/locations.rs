@@ -191,11 +191,11 @@ async fn open_with(config: &Config, url: BackupStoreUrl, may_create: bool) -> Re
     tokio::task::spawn_blocking(move || open(&url, key_file)).await.unwrap_or(Err(failed))
 }
 
-/// Returns the delete requests that a described cluster has saved in its backup stores, and the URLs of those that cannot be read.
+/// Returns the delete requests that concern a described cluster in its backup stores, and the URLs of those that cannot be read.
 pub(crate) async fn deletes_of(config: &Config, described: &ClusterDescription) -> (Vec<SavedDelete>, Vec<String>) {
     let read = |url: String| async move {
         let store = open_with(config, url.try_into().ok()?, false).await.ok()?;
-        let saved = store.saved_deletes(described.cluster).await.ok()?;
+        let saved = store.deletes_concerning(described.cluster).await.ok()?;
         (!store.is_unused().await.ok()?).then_some(saved)
     };
     let reads: Vec<_> =

@@ -330,6 +330,19 @@ impl BackupStore {
         Ok(saved)
     }
 
+    /// Returns a cluster's requests, and those of the others that have got its records, such as an earlier attachment of its tier.
+    pub(crate) async fn deletes_concerning(
+        &self,
+        cluster: ClusterId,
+    ) -> Result<Vec<Result<SavedDelete, BackupStoreError>>, BackupStoreError> {
+        let lineage = self.lineage().await?;
+        let mut saved = self.saved_deletes(cluster).await?;
+        for relative in lineage.relatives(cluster).difference(&lineage.ancestors(cluster)) {
+            saved.extend(self.saved_deletes(*relative).await?.into_iter().map(|it| it.map(SavedDelete::at_any_offset)));
+        }
+        Ok(saved)
+    }
+
     pub async fn successions(&self) -> Result<Vec<Succession>, BackupStoreError> {
         self.list(RECOVERIES, 0)
             .try_filter_map(|(name, _)| ready(Ok(Succession::parse_object(&name))))

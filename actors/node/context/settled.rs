@@ -188,8 +188,7 @@ impl Settings<'_> {
                 Recorder::Leader => next.delay.advance(own, now, next.removal_time(now)),
                 Recorder::Operator => AcceptedDelay::at_once(own),
             };
-            let is_inherited = next.is_inherited && recorder != Recorder::Operator;
-            AcceptedRetention { clock: next.clock.filter(|_| is_watched), delay, is_inherited, ..next }
+            AcceptedRetention { clock: next.clock.filter(|_| is_watched), delay, ..next }
         };
         let Some(recorded) = self.cluster.catalogue().get::<AcceptedRetention>(AcceptedRetention::NAME)? else {
             // The limits of the older build are unknown, and the file may have been edited for the upgrade.

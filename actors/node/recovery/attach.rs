@@ -78,6 +78,8 @@ pub struct AttachPlan {
     pub cluster: ClusterDescription,
     /// `None` for a shard without an intact description.
     pub shards: Vec<Option<ShardDescription>>,
+    /// The requests of other clusters with the same records. An adoption asks whether they apply.
+    pub later_deletes: Vec<SavedDelete>,
     /// The backup stores whose delete requests could not be read.
     pub unread_stores: Vec<String>,
 }
@@ -101,7 +103,7 @@ pub async fn attach(config: Config, wanted: &str) -> Result<Attachment, AttachEr
         return Err(AttachError::ShardCount(cluster.initial_shards));
     }
     let (saved, unread_stores) = deletes_of(&config, &cluster).await;
-    cluster.add_later_deletes(&saved);
+    let later_deletes = cluster.add_later_deletes(&saved);
     // A request that does not compile would fail every query of the new cluster.
     for saved in cluster.deletes.iter().filter(|saved| saved.request.selection().is_some()) {
         saved.deletion().map_err(RecoveryError::in_dir(&target.dir))?;
@@ -109,7 +111,16 @@ pub async fn attach(config: Config, wanted: &str) -> Result<Attachment, AttachEr
     let read = |shard| described(store, directory, shard);
     let shards = stream::iter(0..cluster.shards).map(ShardId).map(read).buffered(limits::SHARDS as usize);
     let shards = shards.try_collect().await?;
-    Ok(Attachment::New(Box::new(AttachPlan { config, target, url, directory, cluster, shards, unread_stores })))
+    Ok(Attachment::New(Box::new(AttachPlan {
+        config,
+        target,
+        url,
+        directory,
+        cluster,
+        shards,
+        later_deletes,
+        unread_stores,
+    })))
 }
 
 async fn choose(store: &Store, wanted: &str) -> Result<(ClusterId, ClusterDescription), AttachError> {

@@ -100,7 +100,8 @@ impl StorageHandle {
             self.renew_grace(&hidden).await?;
         }
         let mut unapplied_deletes = Vec::new();
-        let newest_backup = match FormerTier::get(cluster.catalogue(), url.as_str())? {
+        let is_own = self.context.tier.directory_url().is_some_and(|own| url.is(&own));
+        let newest_backup = match FormerTier::get(cluster.catalogue(), url.as_str())?.filter(|_| !is_own) {
             _ if self.is_tier(url) => {
                 unapplied_deletes =
                     self.adopt_tier(&cluster, request).await?.iter().map(SavedDelete::summary).collect();
@@ -108,7 +109,7 @@ impl StorageHandle {
                 let has_backups = locations::known_urls(&cluster)?.iter().any(|known| url.is(known.as_str()));
                 if has_backups { self.adopt_backups(&cluster, url, request).await } else { Ok(None) }
             }
-            Some(former) => self.adopt_former(&cluster, former, request).await.map(|()| None),
+            Some(former) => self.adopt_former(former, request).await.map(|()| None),
             None => self.adopt_backups(&cluster, url, request).await,
         }?;
         // A repeated request names them too, because the first response may have been lost.
@@ -154,9 +155,8 @@ impl StorageHandle {
             )));
         }
         check_loss(unlisted, request)?;
-        if let Some(other) = &mut other {
-            self.complete_deletes(cluster, other).await?;
-        }
+        let of_relatives =
+            if let Some(other) = &mut other { self.complete_deletes(cluster, other).await? } else { Vec::new() };
         if let Some(attached) = cluster.catalogue().recoveries()?.pop().filter(|_| directory.is_read_only) {
             let undescribed = records_beyond(&*store, directory.id, &attached.ends).await?;
             if undescribed > 0 && !request.accept_data_loss {
@@ -170,8 +170,8 @@ impl StorageHandle {
         }
         let mut unapplied = Vec::new();
         if let Some(other) = other {
-            unapplied = foreign_deletes(cluster.catalogue(), other.deletes)?;
-            self.take_over(cluster, unapplied.clone(), request).await?;
+            unapplied = foreign_deletes(cluster.catalogue(), [other.deletes, of_relatives].concat())?;
+            self.take_over(unapplied.clone(), request).await?;
             unapplied.retain(|saved| {
                 request.later_deletes == Some(LaterDeletes::Apply) && saved.request.selection().is_none()
             });
@@ -192,22 +192,25 @@ impl StorageHandle {
     }
 
     /// Completes a description's requests from the backup stores, which keep a query for as long as a backup has the records.
-    async fn complete_deletes(&self, cluster: &ClusterState, other: &mut ClusterDescription) -> Outcome {
+    /// After an attachment, returns the requests of other clusters with the same records.
+    async fn complete_deletes(
+        &self,
+        cluster: &ClusterState,
+        other: &mut ClusterDescription,
+    ) -> Outcome<Vec<SavedDelete>> {
         let is_attached = self.directory()?.is_read_only;
         let lacks_query = |saved: &SavedDelete| saved.request.selection().is_none();
         if !is_attached && !foreign_deletes(cluster.catalogue(), other.deletes.clone())?.iter().any(lacks_query) {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let (copies, _) = locations::deletes_of(&self.context.config(), other).await;
-        if is_attached {
-            other.add_later_deletes(&copies);
-        }
-        for copy in copies {
+        let of_relatives = if is_attached { other.add_later_deletes(&copies) } else { Vec::new() };
+        for copy in copies.into_iter().filter(|copy| copy.cluster == other.cluster.0) {
             if let Some(saved) = other.deletes.iter_mut().find(|it| it.id == copy.id && lacks_query(it)) {
                 *saved = copy;
             }
         }
-        Ok(())
+        Ok(of_relatives)
     }
 
     /// Counts the records in the bundles that this cluster neither lists nor has dropped. A listing stands in for a lost description,
@@ -257,12 +260,7 @@ impl StorageHandle {
         Ok(records)
     }
 
-    async fn adopt_former(
-        &self,
-        cluster: &ClusterState,
-        former: Versioned<FormerTier>,
-        request: &AdoptRequest,
-    ) -> Outcome {
+    async fn adopt_former(&self, former: Versioned<FormerTier>, request: &AdoptRequest) -> Outcome {
         let FormerTier { url, ends, .. } = &former.value;
         let Some(directory) = self.beside_own(&former.value) else {
             return Err(Refused(format!(
@@ -293,7 +291,7 @@ impl StorageHandle {
                 selection.ends = own_ends.iter().map(|end| end.next_offset.0).collect();
             }
         }
-        self.take_over(cluster, open, request).await?;
+        self.take_over(open, request).await?;
         Ownership::of_former_tier(&self.context, url, directory).adopt_and_mark(&*store).await?;
         self.change(former.replace(&FormerTier { adopted_at: Some(self.now()), ..former.value.clone() })).await
     }
@@ -316,11 +314,11 @@ impl StorageHandle {
             is_known |= matches!(checked, Err(OwnershipError::NotOwned { .. }));
             // The attachment may have been unable to read this store.
             if let Some(attached) = cluster.catalogue().recoveries()?.pop().filter(Recovery::is_attachment) {
-                let saved = store.saved_deletes(attached.predecessor).await?;
-                self.take_over(cluster, saved.into_iter().flatten().collect(), request).await?;
+                let saved = store.deletes_concerning(attached.predecessor).await?;
+                self.take_over(saved.into_iter().flatten().filter(|it| it.cluster != id.0).collect(), request).await?;
             }
             let saved: Vec<_> = store.saved_deletes(id).await?.into_iter().flatten().collect();
-            for ignored in self.take_over(cluster, saved.clone(), request).await? {
+            for ignored in self.take_over(saved.clone(), request).await? {
                 store.remove_saved_delete(id, &ignored.id).await?;
             }
             // A version from before a rollback would pass for a newer one, and outlast a cancellation.
@@ -356,13 +354,8 @@ impl StorageHandle {
     }
 
     /// Applies a store's delete requests that this cluster does not know, or returns them if they are to be ignored.
-    async fn take_over(
-        &self,
-        cluster: &ClusterState,
-        saved: Vec<SavedDelete>,
-        request: &AdoptRequest,
-    ) -> Outcome<Vec<SavedDelete>> {
-        let foreign = foreign_deletes(cluster.catalogue(), saved)?;
+    async fn take_over(&self, saved: Vec<SavedDelete>, request: &AdoptRequest) -> Outcome<Vec<SavedDelete>> {
+        let foreign = foreign_deletes(self.current_cluster().await?.catalogue(), saved)?;
         match request.later_deletes {
             None if !foreign.is_empty() => Err(Refused(format!(
                 "the store has delete requests that this cluster does not know. If they are meant for its records, as after a rollback, \

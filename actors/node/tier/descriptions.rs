@@ -39,7 +39,11 @@ impl Descriptions<'_> {
     }
 
     pub async fn read<T: Description>(&self) -> Result<Option<T>, StoreError> {
-        self.read_among(&self.names().await?).await
+        match self.read_among(&self.names().await?).await {
+            // A running cluster has replaced it since the listing.
+            Err(error) if error.kind() == StoreErrorKind::Missing => self.read_among(&self.names().await?).await,
+            read => read,
+        }
     }
 }
 

@@ -773,5 +773,32 @@ async fn a_request_that_only_a_backup_store_has_is_taken_over_by_an_attachment_o
         let records = records_of(&source.world, "api").await;
         assert!(records.len() == EACH && records == unmarked(&records), "{records:?}");
         source.change_store(&["adopt", &tier]).await.unwrap();
+        source.world.run(&["delete", "cancel", &request, "--node", &source.world.url(1)]).await;
+        source.wait_for_saved_requests(0).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_attachment_revives_no_cancelled_request_and_asks_about_those_of_an_earlier_attachment() {
+    let mut source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    let (cancelled, tier) = (source.delete_marked().await, url(&source.path("tier")));
+    source.wait_for_saved_requests(1).await;
+    source.wait_for_description(&cancelled, true).await;
+    source.wait_until_attachable("40 records").await;
+    copy_dir(&source.path("backups/deletes"), &source.path("missed"));
+    source.world.run(&["delete", "cancel", &cancelled, "--node", &source.world.url(1)]).await;
+    source.wait_for_description(&cancelled, false).await;
+    source.world.cluster.node(1).kill().unwrap();
+    copy_dir(&source.path("missed"), &source.path("backups/deletes"));
+    source.lose_and_attach().await;
+    assert_eq!(records_of(&source.world, "api").await.len(), 2 * EACH);
+
+    let request = source.delete_marked().await;
+    source.back_up(1, "backups").await;
+    source.wait_until_attachable(&request).await;
+    source.lose_and_attach().await;
+    source.assert_refused(&["adopt", &tier], &request).await;
+    source.change_store(&["adopt", &tier, "--later-deletes", "apply"]).await.unwrap();
+    assert_eq!(records_of(&source.world, "api").await.len(), EACH);
 }

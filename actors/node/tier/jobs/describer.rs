@@ -103,6 +103,7 @@ impl StorageHandle {
             waiting_retention: waiting_retention(&self.context),
             tenants: cluster.access().tenants().clone(),
             deletes: catalogue.all()?.into_iter().map(|request| SavedDelete::new(id, request)).collect(),
+            deletes_version: catalogue.version::<DeleteRequest>(),
             recoveries: catalogue.recoveries()?,
             offset_base: OffsetBase::of(catalogue)?,
             former_tiers: FormerTier::urls(catalogue)?,

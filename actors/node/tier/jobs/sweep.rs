@@ -13,6 +13,7 @@ use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
 use millpond_core::query::ShardView;
 use millpond_core::recovery::description::ShardDescription;
+use millpond_core::shard::first_local;
 use millpond_core::storage::segment_list::ListEntry;
 use millpond_core::storage::tier;
 use tokio::time::{Instant, timeout};
@@ -262,12 +263,12 @@ impl Sweeper {
         let catalogue = worker.context().state.cluster().current().catalogue().clone();
         let recorded = catalogue.get::<UnaccountedObjects>(&name).map_err(JobError::failed)?;
         let recorded = recorded.map(|it| it.value).unwrap_or_default();
+        let waits = recorded.observe(&kept, &facts);
         // A new leader does not know which orphans the last one has held.
         if is_purging {
             due.append(&mut kept);
         }
-        let waits = recorded.observe(&kept, facts);
-        let is_spared = |name: &String| waits.has_original && facts.may_be_shared(name);
+        let is_spared = |name: &String| waits.has_original && facts.is_retained(name);
         let is_upload = |name: &String| uploads.iter().any(|dir| dir == dir_of(name));
         kept.extend(due.extract_if(.., |name| is_spared(name) && !is_upload(name)));
         let held = due.extract_if(.., |name| held_until.is_some() && !is_upload(name));
@@ -310,7 +311,7 @@ impl Sweeper {
         self.kept_for = (!kept.is_empty() || !held.is_empty()).then_some(delay);
         (self.listed, self.held) = (tier, held);
         if is_purging && !kept.is_empty() {
-            return Err(JobError::failed(Ownership::of_tier(worker.context()).refusal(NotOwned::UsedByOlderBuild)));
+            return Err(JobError::failed(Ownership::of_tier(worker.context()).refusal(NotOwned::ForeignBundles)));
         }
         if is_purging && !self.held.is_empty() {
             return Err(JobError::waiting(
@@ -327,15 +328,13 @@ fn dir_of(object: &str) -> &str {
 
 fn sweep_facts(worker: &Worker, view: &ShardView) -> SweepFacts {
     let context = worker.context();
+    let is_erasing = context.state.deletes().active().is_ok_and(|it| !it.erasing.is_empty() || !it.purging.is_empty());
     SweepFacts {
+        cluster: context.config().cluster.name.as_str().to_owned(),
         epoch: Ownership::of_tier(context).epoch(),
-        inherited_from: context
-            .state
-            .time()
-            .accepted_retention()
-            .is_none_or(|it| it.is_inherited)
-            .then_some(view.first),
-        is_erasing: context.state.deletes().active().is_ok_and(|it| !it.erasing.is_empty() || !it.purging.is_empty()),
+        is_inherited: context.state.time().accepted_retention().is_none_or(|it| it.is_inherited),
+        offsets: view.first..view.end,
+        replaced_below: is_erasing.then(|| first_local(&tier_of(view), view.first)),
         now: context.now(),
     }
 }

@@ -151,14 +151,6 @@ impl Tierer {
                 Ok(false) | Err(_) => {}
             }
         }
-        // Uploads go on while sweeps fail, and an attachment finds only the described bundles.
-        if self.descriptions.is_due() {
-            let outcome = led.sweeper.describe_if_changed(worker, &view).await;
-            led.description_error = JobError::failure_of(&outcome);
-            if !matches!(outcome, Ok(false)) {
-                self.descriptions.record("describe the tier", shard, &outcome);
-            }
-        }
         let mut has_tiered = false;
         if self.store.is_due() && led.backoff.is_due() {
             let outcome = led.upload_if_due(worker, &view, policy).await;
@@ -172,6 +164,16 @@ impl Tierer {
         if has_tiered {
             // The store works again, and no node keeps these records any longer.
             self.descriptions = Backoff::default();
+        }
+        // Uploads go on while sweeps fail, and an attachment finds only the described bundles. The next turn may be many uploads away.
+        if self.descriptions.is_due()
+            && let Ok(view) = if has_tiered { worker.view(shard).await } else { Ok(view) }
+        {
+            let outcome = led.sweeper.describe_if_changed(worker, &view).await;
+            led.description_error = JobError::failure_of(&outcome);
+            if !matches!(outcome, Ok(false)) {
+                self.descriptions.record("describe the tier", shard, &outcome);
+            }
         }
         let not_owned = self.ownership.as_ref().and_then(|(_, error)| error.as_ref());
         let error =

@@ -145,18 +145,14 @@ impl<'w> Upload<'w> {
         let span = SegmentMeta::joined(&segments).expect("the segments of a bundle are adjacent");
         let context = worker.context();
         let bundle = BundleMeta { span, segments: 0, file_bytes: 0 };
-        let mut nonce = context.env.random.next_u64();
-        if Ownership::of_tier(context).is_supported() {
-            nonce = TierEntry::owned_nonce(nonce);
-            // Until an upload is committed, the URL may be changed, and deletes must name what a failed one has left there.
-            if let Some(url) = context.tier.directory_url().filter(|_| context.tier.recorded_url().is_none()) {
-                let record = |cluster: Arc<ClusterState>| {
-                    ready(Ok::<_, CatalogueError>(FormerTier::at(url.clone()).record(cluster.catalogue())))
-                };
-                update_catalogue(context, context.state.cluster().current(), record)
-                    .await
-                    .map_err(JobError::waiting)?;
-            }
+        let nonce = TierEntry::tagged_nonce(context.config().cluster.name.as_str(), context.env.random.next_u64());
+        // Until an upload is committed, the URL may be changed, and deletes must name what a failed one has left there.
+        let is_first = context.tier.recorded_url().is_none() && Ownership::of_tier(context).is_supported();
+        if let Some(attempted) = context.tier.directory_url().filter(|_| is_first).map(FormerTier::at) {
+            let record = |cluster: Arc<ClusterState>| {
+                ready(Ok::<_, CatalogueError>(attempted.clone().record(cluster.catalogue())))
+            };
+            update_catalogue(context, context.state.cluster().current(), record).await.map_err(JobError::waiting)?;
         }
         let target = TieredBundle { shard, entry: TierEntry { bundle, term, nonce } };
         worker.storage.progress.lock().uploads.entry(shard).or_default().push(target.entry.dir());

@@ -117,7 +117,14 @@ fn show(plan: &AttachPlan) -> Result<()> {
     let of_store =
         |url| format!("Delete requests that only {url} has, which is unreadable or empty. Adopt it to get them.");
     missing.extend(plan.unread_stores.iter().map(of_store));
-    let warning = "Deleted records return if the request was made while the tier could not be changed, or after this copy of it, unless a backup store has it.";
+    missing.extend(plan.later_deletes.iter().map(|saved| {
+        format!(
+            "A delete request of another cluster with these records. Unless that was a copy, adopt the tier with `--later-deletes apply` \
+             before you let clients in: {}",
+            saved.summary().trim()
+        )
+    }));
+    let warning = "Deleted records return if the request was made while the tier could not be changed, or after this copy of it, and is not named above.";
     let stores = format!(
         "Deletes will reach these backup stores: {}. Run `millpond store adopt` for any other.",
         listed(&old.backup_stores)
