@@ -165,6 +165,16 @@ async fn a_directory_that_the_nodes_do_not_share_tiers_nothing_and_says_why() {
     tiered.world.run(&["delete", OLD, "--since", "30d", "--yes", "--node", &node]).await;
     let listed = tiered.world.get(1, "/api/v1/deletes").await.text();
     assert!(listed.contains("file:///proc/self/cwd/tier/"), "{listed}");
+
+    // Once that URL leads to the tier, nobody must be told to remove it.
+    let host = tiered.world.dir.path().join("host-1");
+    for node in &mut tiered.world.cluster.nodes {
+        node.wrapper = vec!["env".into(), "--chdir".into(), host.clone().into()];
+    }
+    tiered.restart_with(&tier_settings(&format!("file://{}/tier", host.display()))).await;
+    tiered.wait_until_deleted(&tiered.old_files).await;
+    let listed = tiered.world.get(1, "/api/v1/deletes").await;
+    assert!(listed.status == 200 && !listed.text().contains("/proc/self/cwd"), "{}", listed.text());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

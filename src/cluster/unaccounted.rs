@@ -7,14 +7,14 @@ use std::ops::Range;
 use std::time::Duration;
 
 use millpond_base::entry::TierEntry;
-use millpond_base::id::Offset;
+use millpond_base::id::{ClusterId, Offset, ShardId};
 use millpond_base::limits::TIER_UNACCOUNTED_MAX;
 use millpond_base::time::nanos;
 use serde::{Deserialize, Serialize};
 
-use super::CatalogueValue;
+use super::{Catalogue, CatalogueValue, UndecodableObject};
 
-/// The waits of one shard, under its number.
+/// The waits of one shard in one directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnaccountedObjects {
     /// See [`super::StoreClaim::epoch`]. An adoption can be undone too, so it restarts the waits.
@@ -23,6 +23,8 @@ pub struct UnaccountedObjects {
     since: BTreeMap<String, i64>,
     /// Whether another cluster seems to upload here. Until an adoption, even an erasure then spares what that one may need.
     pub has_original: bool,
+    /// The last offset in an older build's bundles that this cluster has replaced or dropped. An original uploads only later ones.
+    replaced_through: Option<Offset>,
 }
 
 /// What a sweep knows besides the names of the objects.
@@ -30,8 +32,10 @@ pub struct UnaccountedObjects {
 pub struct SweepFacts {
     pub cluster: String,
     pub epoch: u64,
-    /// Whether the cluster is older than markers. It may then be the copy of an original that writes none, and notices no copy.
-    pub is_inherited: bool,
+    /// Whether the tier is older than markers and was never adopted. The cluster may then be the copy of an original that writes none.
+    pub may_have_original: bool,
+    /// Whether any shard has recorded that it has.
+    pub has_original: bool,
     /// The offsets that the shard has.
     pub offsets: Range<Offset>,
     /// During an erasure, the end of the listed bundles, of which an earlier leader may have replaced some.
@@ -41,15 +45,8 @@ pub struct SweepFacts {
 
 impl SweepFacts {
     /// Returns true if an object has not expired here, so that an original would still need it.
-    pub fn is_retained(&self, object: &str) -> bool {
+    fn is_retained(&self, object: &str) -> bool {
         TierEntry::last_offset_of(object) >= Some(self.offsets.start)
-    }
-
-    /// Returns true for the index, which is uploaded last, of a bundle that does not seem to be this cluster's.
-    fn shows_original(&self, object: &str) -> bool {
-        let last = TierEntry::last_offset_of(object);
-        let is_foreign = last >= Some(self.offsets.end) || !TierEntry::is_tagged(&self.cluster, object);
-        object.ends_with("/index-0") && self.is_retained(object) && is_foreign && last >= self.replaced_below
     }
 }
 
@@ -63,19 +60,42 @@ fn wait_name(object: &str) -> &str {
 }
 
 impl UnaccountedObjects {
+    pub fn name(directory: ClusterId, shard: ShardId) -> String {
+        format!("{directory}-{}", shard.0)
+    }
+
+    pub fn any_has_original(catalogue: &Catalogue, directory: ClusterId) -> Result<bool, UndecodableObject> {
+        let prefix = directory.to_string();
+        Ok(catalogue.all::<Self>()?.iter().any(|shard| shard.value.has_original && shard.name.starts_with(&prefix)))
+    }
+
+    pub fn of(catalogue: &Catalogue, directory: ClusterId, shard: ShardId) -> Result<Self, UndecodableObject> {
+        Ok(catalogue.get(&Self::name(directory, shard))?.map(|it| it.value).unwrap_or_default())
+    }
+
+    /// Returns true for the index, which is uploaded last, of an unlisted bundle that does not seem to be this cluster's.
+    pub fn shows_original(&self, object: &str, facts: &SweepFacts) -> bool {
+        let last = TierEntry::last_offset_of(object);
+        let is_foreign = last >= Some(facts.offsets.end) || !TierEntry::is_tagged(&facts.cluster, object);
+        let may_be_replaced = last < facts.replaced_below || last <= self.replaced_through;
+        object.ends_with("/index-0") && facts.is_retained(object) && is_foreign && !may_be_replaced
+    }
+
     /// Returns the waits of exactly these objects, of which the new ones begin now. Those that are spared have none.
+    /// `own` has the unlisted objects that are accounted for.
     #[must_use]
-    pub fn observe(&self, objects: &[String], facts: &SweepFacts) -> Self {
+    pub fn observe(&self, objects: &[String], own: &[String], facts: &SweepFacts) -> Self {
         let SweepFacts { epoch, now, .. } = *facts;
-        let has_original = facts.is_inherited
-            && epoch == 0
-            && (self.has_original || objects.iter().any(|it| facts.shows_original(it)));
+        let has_original =
+            facts.may_have_original && (facts.has_original || objects.iter().any(|it| self.shows_original(it, facts)));
         let others = objects.iter().filter(|object| !has_original || !facts.is_retained(object));
         let start = |name: &str| self.since.get(name).filter(|_| self.epoch == epoch).map_or(now, |it| now.min(*it));
         let names: BTreeSet<_> = others.map(|object| wait_name(object)).collect();
         let since: BTreeMap<_, _> =
             names.into_iter().take(TIER_UNACCOUNTED_MAX).map(|name| (name.to_owned(), start(name))).collect();
-        Self { epoch: if since.is_empty() { self.epoch } else { epoch }, since, has_original }
+        let replaced = own.iter().filter(|it| facts.may_have_original && !TierEntry::is_tagged(&facts.cluster, it));
+        let replaced_through = replaced.filter_map(|it| TierEntry::last_offset_of(it)).max().max(self.replaced_through);
+        Self { epoch: if since.is_empty() { self.epoch } else { epoch }, since, has_original, replaced_through }
     }
 
     /// Returns for how long an object must still stay, or `None` if its wait has not begun.
@@ -100,17 +120,18 @@ mod tests {
     #[test]
     fn a_wait_continues_from_its_record_until_an_adoption_restarts_it() {
         let objects = ["0-9-1-a/index-0#1", "0-9-1-a/index-0"].map(String::from);
-        let first = UnaccountedObjects::default().observe(&objects[..1], &at(10, 0));
-        let later = UnaccountedObjects::decode(&first.encode()).unwrap().observe(&objects, &at(70, 0));
+        let first = UnaccountedObjects::default().observe(&objects[..1], &[], &at(10, 0));
+        let later = UnaccountedObjects::decode(&first.encode()).unwrap().observe(&objects, &[], &at(70, 0));
         assert_eq!([0, 1].map(|at| left(&later, &objects[at], 110)), [Some(0), Some(60)]);
-        assert_eq!(left(&later.observe(&objects, &at(110, 7)), &objects[0], 110), Some(100));
-        assert_eq!(later.observe(&[], &at(110, 7)), UnaccountedObjects::default());
+        assert_eq!(left(&later.observe(&objects, &[], &at(110, 7)), &objects[0], 110), Some(100));
+        assert_eq!(later.observe(&[], &[], &at(110, 7)), UnaccountedObjects::default());
     }
 
     #[test]
     fn only_a_whole_bundle_of_another_cluster_shows_an_original_whose_objects_stay_until_an_adoption() {
         let offsets = Offset(10)..Offset(30);
-        let facts = SweepFacts { cluster: "logs".to_owned(), is_inherited: true, offsets, ..SweepFacts::default() };
+        let facts =
+            SweepFacts { cluster: "logs".to_owned(), may_have_original: true, offsets, ..SweepFacts::default() };
         let erasing = SweepFacts { replaced_below: Some(Offset(20)), ..facts.clone() };
         let object = |last, cluster, file| format!("0-{last}-1-{:016x}/{file}", TierEntry::tagged_nonce(cluster, 7));
         let none = UnaccountedObjects::default();
@@ -124,14 +145,25 @@ mod tests {
         ] {
             let objects = [object];
             assert_eq!(
-                [&facts, &erasing].map(|facts| none.observe(&objects, facts).has_original),
+                [&facts, &erasing].map(|facts| none.observe(&objects, &[], facts).has_original),
                 expected,
                 "{objects:?}"
             );
         }
         let objects = [9, 19].map(|last| object(last, "other", "index-0"));
-        let waits = none.observe(&objects, &facts).observe(&objects, &erasing);
+        assert!(
+            !none.observe(&[], &objects, &facts).observe(&objects, &[], &facts).has_original,
+            "held across a restart"
+        );
+        let waits = none.observe(&objects, &[], &SweepFacts { has_original: true, ..erasing });
         assert_eq!([0, 1].map(|at| left(&waits, &objects[at], 1_000)), [Some(0), None]);
-        assert_eq!(left(&waits.observe(&objects, &SweepFacts { epoch: 7, ..facts }), &objects[1], 1_000), Some(0));
+        assert_eq!(
+            left(
+                &waits.observe(&objects, &[], &SweepFacts { may_have_original: false, has_original: true, ..facts }),
+                &objects[1],
+                1_000
+            ),
+            Some(0)
+        );
     }
 }

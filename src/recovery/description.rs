@@ -20,6 +20,7 @@ use crate::access::TenantLimits;
 use crate::backup::{BackupRetention, SavedDelete};
 use crate::cluster::Recovery;
 use crate::consumer::SavedGroup;
+use crate::deletion::DeleteStage;
 use crate::entry::TierEntry;
 use crate::id::{ClusterId, Offset, RaftIndex, ShardId, Term};
 use crate::kafka::offset_base::OffsetBase;
@@ -44,7 +45,7 @@ pub struct ClusterDescription {
     pub tenants: BTreeMap<String, TenantLimits>,
     /// All requests in the catalogue. The finished ones tell a rolled-back cluster what it has missed.
     pub deletes: Vec<SavedDelete>,
-    /// The entry that last changed them. A request up to it that is not among them was cancelled.
+    /// The entry that last changed them.
     #[serde(default)]
     pub deletes_version: RaftIndex,
     pub recoveries: Vec<Recovery>,
@@ -139,13 +140,18 @@ impl Description for ShardDescription {
 }
 
 impl ClusterDescription {
-    /// Adds the `saved` requests that its cluster made after it, as while the tier could not be changed. Returns those that only
-    /// other clusters have, which may be copies.
+    /// Adds the `saved` requests that its cluster made after it, as while the tier could not be changed. A copy has the same id, so they can be
+    /// cancelled again. Returns the rest of those that it lacks: they are of other clusters, cancelled, or from after a rollback.
     pub fn add_later_deletes(&mut self, saved: &[SavedDelete]) -> Vec<SavedDelete> {
         let mut known: BTreeSet<String> = self.deletes.iter().map(|known| known.id.clone()).collect();
-        let (own, mut others): (Vec<_>, Vec<_>) = saved.iter().cloned().partition(|it| it.cluster == self.cluster.0);
-        self.deletes
-            .extend(own.into_iter().filter(|it| it.version > self.deletes_version && known.insert(it.id.clone())));
+        let is_later = |it: &SavedDelete| it.cluster == self.cluster.0 && it.version > self.deletes_version;
+        let (later, mut others): (Vec<_>, Vec<_>) = saved.iter().cloned().partition(is_later);
+        for mut saved in later {
+            if let Some(selection) = saved.request.selection().filter(|_| known.insert(saved.id.clone())) {
+                saved.request.stage = DeleteStage::Hidden(selection.clone());
+                self.deletes.push(saved);
+            }
+        }
         others.retain(|it| known.insert(it.id.clone()));
         others
     }

@@ -140,37 +140,55 @@ fn the_description_of_the_latest_epoch_and_entry_counts_and_no_damage_goes_unnot
     assert_eq!(ShardDescription::decode(&name, &bytes), Err(DescriptionError::Damaged));
 }
 
+fn describe(stage: DeleteStage) -> ClusterDescription {
+    let (tenant, requested_by, start, end, created, erase_at, deadline) = Default::default();
+    let value = DeleteRequest { tenant, requested_by, start, end, created, erase_at, renewed: None, deadline, stage };
+    let deletes =
+        vec![SavedDelete::new(ClusterId(1), Versioned { name: "a".to_owned(), version: RaftIndex(1), value })];
+    let (name, retention, retention_limits, tenants, recoveries, offset_base, former_tiers, backup_stores) =
+        Default::default();
+    let (cluster, initial_shards, shards) = (ClusterId(1), 1, 1);
+    ClusterDescription {
+        cluster,
+        name,
+        initial_shards,
+        shards,
+        retention,
+        retention_limits,
+        waiting_retention: None,
+        tenants,
+        deletes,
+        recoveries,
+        offset_base,
+        former_tiers,
+        backup_stores,
+        deletes_version: RaftIndex(1),
+        ancestors: [].into(),
+        groups: Vec::new(),
+        waits: Vec::new(),
+    }
+}
+
+#[test]
+fn only_a_later_request_of_the_described_cluster_is_added_and_can_be_cancelled_again() {
+    let selection =
+        DeleteSelection { query: "{a=`b`}".to_owned(), restriction: Vec::new(), ends: Vec::new(), original: None };
+    let mut description = describe(DeleteStage::Erasing { selection: selection.clone(), through: Vec::new() });
+    let saved = [("a", 1, 2), ("later", 2, 9), ("later", 1, 2), ("earlier", 1, 1), ("foreign", 2, 9)].map(
+        |(id, cluster, version)| SavedDelete {
+            id: id.to_owned(),
+            cluster,
+            version: RaftIndex(version),
+            ..description.deletes[0].clone()
+        },
+    );
+    assert_eq!(description.add_later_deletes(&saved), saved[3..]);
+    let added: Vec<_> = description.deletes.into_iter().skip(1).map(|it| (it.id, it.request.stage)).collect();
+    assert_eq!(added, [("later".to_owned(), DeleteStage::Hidden(selection))]);
+}
+
 #[test]
 fn a_description_keeps_the_query_of_a_purging_request_until_the_shards_are_swept() {
-    let describe = |stage| {
-        let (tenant, requested_by, start, end, created, erase_at, deadline) = Default::default();
-        let value =
-            DeleteRequest { tenant, requested_by, start, end, created, erase_at, renewed: None, deadline, stage };
-        let deletes =
-            vec![SavedDelete::new(ClusterId(1), Versioned { name: "a".to_owned(), version: RaftIndex(1), value })];
-        let (name, retention, retention_limits, tenants, recoveries, offset_base, former_tiers, backup_stores) =
-            Default::default();
-        let (cluster, initial_shards, shards) = (ClusterId(1), 1, 1);
-        ClusterDescription {
-            cluster,
-            name,
-            initial_shards,
-            shards,
-            retention,
-            retention_limits,
-            waiting_retention: None,
-            tenants,
-            deletes,
-            recoveries,
-            offset_base,
-            former_tiers,
-            backup_stores,
-            deletes_version: RaftIndex(1),
-            ancestors: [].into(),
-            groups: Vec::new(),
-            waits: Vec::new(),
-        }
-    };
     let selection =
         DeleteSelection { query: "{a=`b`}".to_owned(), restriction: Vec::new(), ends: Vec::new(), original: None };
     let erasing = describe(DeleteStage::Erasing { selection, through: Vec::new() });

@@ -1,6 +1,6 @@
 //! The formats of cluster version 7, and that a mixed cluster does not use them.
 
-use crate::harness::{TestCluster, WAIT_TIMEOUT, files, metric, now, repository, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, files, now, repository, wait_until};
 use crate::release::{Release, prepare_node, this_build};
 use crate::{JSON, PUSH};
 
@@ -161,16 +161,21 @@ async fn an_erasure_in_an_upgraded_copy_spares_the_bundles_of_an_original_that_r
         assert!(std::process::Command::new("cp").arg("-a").arg(&data).arg(copy).status().unwrap().success());
     }
     let segments = files(tier.path(), ".blocks");
+    // The original uploads its second bundle only after the copy's sweep.
+    let (later, aside) = (segments.iter().max().unwrap().parent().unwrap(), tier.path().join("aside"));
+    std::fs::rename(later, &aside).unwrap();
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(data.with_extension("1"), &data).unwrap();
     this_build().clone_into(&mut world.cluster.node(1).executable);
     world.start_all().await;
-    wait_until("the later bundle is reported", WAIT_TIMEOUT, async || {
-        (metric(&world, 1, "millpond_tier_objects_unaccounted").await == 2).then_some(()).ok_or_else(String::new)
-    })
-    .await;
     world.run(&["upgrade", "finish", "--node", &node]).await;
     world.end_waits(1).await;
+    wait_until("the tier is described", WAIT_TIMEOUT, async || {
+        let is_described = files(tier.path(), "").iter().any(|path| path.parent().unwrap().ends_with("descriptions/0"));
+        is_described.then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    std::fs::rename(&aside, later).unwrap();
     world.run(&["delete", STREAM, "--since", "1d", "--yes", "--node", &node]).await;
     let await_status = async |text: &str| {
         wait_until(text, WAIT_TIMEOUT, async || {
@@ -180,6 +185,7 @@ async fn an_erasure_in_an_upgraded_copy_spares_the_bundles_of_an_original_that_r
         .await;
     };
     await_status("a cluster that still runs").await;
+    await_status(r#""stage":"hidden""#).await;
     assert!(segments.iter().all(|segment| segment.exists()));
     assert!(world.run_failing(&["store", "adopt", &url, "--node", &node]).await.contains("that this cluster lacks"));
     world.run(&["store", "adopt", &url, "--accept-data-loss", "--node", &node]).await;

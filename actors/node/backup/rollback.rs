@@ -2,13 +2,16 @@
 //! request. With `needs_proof`, a store that cannot be checked counts as such a sign.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 
 use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::stream::{self, StreamExt as _};
 use millpond_core::backup::wire::ExtendedRequest;
-use millpond_core::cluster::NotOwned;
+use millpond_core::cluster::{NotOwned, SweepFacts, UnaccountedObjects};
 use millpond_core::config::BackupStoreUrl;
-use millpond_core::id::NodeId;
+use millpond_core::id::{NodeId, Offset, ShardId, Term};
 use millpond_core::limits;
+use millpond_core::storage::tier::audit;
 use tokio::time::timeout;
 
 use super::locations::{self, BackupLocation};
@@ -16,7 +19,7 @@ use super::peer;
 use super::store::BackupStoreError;
 use crate::context::NodeContext;
 use crate::metadata::catalogue::CatalogueError;
-use crate::stores::ownership::{Ownership, OwnershipError, check_adopted};
+use crate::stores::ownership::{Ownership, OwnershipError, check_adopted, sweep_facts};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RollbackSign {
@@ -62,7 +65,32 @@ pub(crate) async fn check(context: &NodeContext, needs_proof: bool) -> Outcome {
     for (url, needs_proof) in seen_here.into_values() {
         checks.push(Box::pin(check_backups(context, url, needs_proof)));
     }
-    try_join_all(checks).await.map(drop)
+    try_join_all(checks).await?;
+    if has_original(context).await? {
+        return Err(Ownership::of_tier(context).refusal(NotOwned::ForeignBundles).into());
+    }
+    Ok(())
+}
+
+/// Returns true if any shard's directory has a bundle of an original that writes no markers. One that cannot be listed now is left to
+/// the sweeps, which look for the same before they remove anything.
+pub(crate) async fn has_original(context: &NodeContext) -> Result<bool, OwnershipError> {
+    let is_used = context.tier.recorded_url().is_some() && context.tier.ignored_url().is_none();
+    let Some(directory) = context.tier.directory().filter(|_| is_used) else { return Ok(false) };
+    let facts = &sweep_facts(context, directory.id)?;
+    if facts.has_original || !facts.may_have_original {
+        return Ok(facts.has_original);
+    }
+    let shows_original = |shard| async move {
+        let names = context.tier.list(shard).await.ok()?;
+        let own = peer::shard_tier(context, shard).await.ok()?;
+        let facts = SweepFacts { offsets: own.first..Offset(u64::MAX), ..facts.clone() };
+        let known = UnaccountedObjects::of(context.state.cluster().current().catalogue(), directory.id, shard).ok()?;
+        Some(audit(&own.bundles, Term(u64::MAX), names).orphans.iter().any(|name| known.shows_original(name, &facts)))
+    };
+    let shards = stream::iter(0..context.state.shards().count()).map(ShardId);
+    let found = shards.map(shows_original).buffered(limits::SHARDS as usize).any(|it| ready(it == Some(true)));
+    Ok(timeout(limits::BACKUP_DELETES_DEADLINE, found).await.unwrap_or(false))
 }
 
 async fn ask_writer(context: &NodeContext, node: NodeId, url: String, needs_proof: bool) -> Outcome {

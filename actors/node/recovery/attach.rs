@@ -78,7 +78,7 @@ pub struct AttachPlan {
     pub cluster: ClusterDescription,
     /// `None` for a shard without an intact description.
     pub shards: Vec<Option<ShardDescription>>,
-    /// The requests of other clusters with the same records. An adoption asks whether they apply.
+    /// The doubtful requests in the backup stores. An adoption asks whether they apply.
     pub later_deletes: Vec<SavedDelete>,
     /// The backup stores whose delete requests could not be read.
     pub unread_stores: Vec<String>,

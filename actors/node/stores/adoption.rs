@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use millpond_api::backup::{AdoptRequest, LaterDeletes};
 use millpond_core::backup::SavedDelete;
-use millpond_core::cluster::{ClusterState, NotOwned, Recovery, UnaccountedObjects, Versioned};
+use millpond_core::cluster::{ClusterState, NotOwned, Recovery, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::entry::{TierEntry, segment_offsets};
@@ -137,11 +137,10 @@ impl StorageHandle {
             )));
         }
         let mut other: Option<ClusterDescription> = unless_damaged(other)?;
-        let was_used =
-            matches!(
-                checked,
-                Err(OwnershipError::NotOwned { why: NotOwned::UsedByCopy | NotOwned::UsedAfterUpgrade, .. })
-            ) || cluster.catalogue().all::<UnaccountedObjects>()?.iter().any(|shard| shard.value.has_original);
+        let was_used = matches!(
+            checked,
+            Err(OwnershipError::NotOwned { why: NotOwned::UsedByCopy | NotOwned::UsedAfterUpgrade, .. })
+        ) || rollback::has_original(&self.context).await?;
         let unlisted = self.unlisted_records(&*store, directory, other.as_ref(), was_used).await?;
         if unlisted > 0
             && !request.accept_data_loss
@@ -155,8 +154,11 @@ impl StorageHandle {
             )));
         }
         check_loss(unlisted, request)?;
-        let of_relatives =
-            if let Some(other) = &mut other { self.complete_deletes(cluster, other).await? } else { Vec::new() };
+        let doubtful = if let Some(other) = &mut other {
+            self.complete_deletes(cluster, other, request).await?
+        } else {
+            Vec::new()
+        };
         if let Some(attached) = cluster.catalogue().recoveries()?.pop().filter(|_| directory.is_read_only) {
             let undescribed = records_beyond(&*store, directory.id, &attached.ends).await?;
             if undescribed > 0 && !request.accept_data_loss {
@@ -170,7 +172,7 @@ impl StorageHandle {
         }
         let mut unapplied = Vec::new();
         if let Some(other) = other {
-            unapplied = foreign_deletes(cluster.catalogue(), [other.deletes, of_relatives].concat())?;
+            unapplied = foreign_deletes(cluster.catalogue(), [other.deletes, doubtful].concat())?;
             self.take_over(unapplied.clone(), request).await?;
             unapplied.retain(|saved| {
                 request.later_deletes == Some(LaterDeletes::Apply) && saved.request.selection().is_none()
@@ -192,25 +194,38 @@ impl StorageHandle {
     }
 
     /// Completes a description's requests from the backup stores, which keep a query for as long as a backup has the records.
-    /// After an attachment, returns the requests of other clusters with the same records.
+    /// After an attachment, returns the doubtful requests in them.
     async fn complete_deletes(
         &self,
         cluster: &ClusterState,
         other: &mut ClusterDescription,
+        request: &AdoptRequest,
     ) -> Outcome<Vec<SavedDelete>> {
         let is_attached = self.directory()?.is_read_only;
         let lacks_query = |saved: &SavedDelete| saved.request.selection().is_none();
         if !is_attached && !foreign_deletes(cluster.catalogue(), other.deletes.clone())?.iter().any(lacks_query) {
             return Ok(Vec::new());
         }
-        let (copies, _) = locations::deletes_of(&self.context.config(), other).await;
-        let of_relatives = if is_attached { other.add_later_deletes(&copies) } else { Vec::new() };
+        let (copies, unread) = locations::deletes_of(&self.context.config(), other).await;
+        let needs_all = is_attached && request.later_deletes != Some(LaterDeletes::Ignore);
+        let is_needed = |known: &BackupStoreUrl| needs_all && unread.iter().any(|url| known.is(url));
+        if let Some(url) = locations::known_urls(cluster)?.into_iter().find(is_needed) {
+            return Err(Refused(format!(
+                "the backup store {url} is unreadable or empty, and may have delete requests that the tier lacks. Restore access to it. \
+                 If it is gone for good, run `millpond store detach {url}`, or pass `--later-deletes ignore`"
+            )));
+        }
+        if needs_all {
+            // The unreadable ones were detached, and stay so.
+            other.backup_stores.retain(|url| !unread.contains(url));
+        }
+        let doubtful = if is_attached { other.add_later_deletes(&copies) } else { Vec::new() };
         for copy in copies.into_iter().filter(|copy| copy.cluster == other.cluster.0) {
             if let Some(saved) = other.deletes.iter_mut().find(|it| it.id == copy.id && lacks_query(it)) {
                 *saved = copy;
             }
         }
-        Ok(of_relatives)
+        Ok(doubtful)
     }
 
     /// Counts the records in the bundles that this cluster neither lists nor has dropped. A listing stands in for a lost description,

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use millpond_core::cluster::{ClusterCommand, Marker, NotOwned, StoreClaim, UndecodableObject, Versioned};
+use millpond_core::cluster::{
+    ClusterCommand, Marker, NotOwned, StoreClaim, SweepFacts, UnaccountedObjects, UndecodableObject, Versioned,
+};
 use millpond_core::id::{ClusterId, ClusterVersion, NodeId};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -42,6 +44,20 @@ pub async fn marked_tiers(store: &dyn ObjectStore) -> Result<BTreeSet<ClusterId>
 pub fn check_adopted(context: &NodeContext) -> Result<(), OwnershipError> {
     let is_read_only = context.tier.directory().is_some_and(|directory| directory.is_read_only);
     if is_read_only { Err(Ownership::of_tier(context).refusal(NotOwned::ReadOnly)) } else { Ok(()) }
+}
+
+/// Returns the facts by which the tier's unaccounted objects are judged, apart from those of a shard.
+pub fn sweep_facts(context: &NodeContext, directory: ClusterId) -> Result<SweepFacts, UndecodableObject> {
+    let (epoch, cluster) = (Ownership::of_tier(context).epoch(), context.state.cluster().current());
+    let may_have_original = epoch == 0 && context.state.time().accepted_retention().is_none_or(|it| it.is_inherited);
+    Ok(SweepFacts {
+        cluster: context.config().cluster.name.as_str().to_owned(),
+        epoch,
+        may_have_original,
+        has_original: may_have_original && UnaccountedObjects::any_has_original(cluster.catalogue(), directory)?,
+        now: context.now(),
+        ..SweepFacts::default()
+    })
 }
 
 #[derive(Debug, thiserror::Error)]

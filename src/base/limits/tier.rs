@@ -39,8 +39,9 @@ pub const TIER_SILENCE_MAX: Duration = Duration::from_secs(4);
 pub const TIER_REQUEST_DEADLINE: Duration = Duration::from_secs(120);
 /// After a read has failed, further reads fail at once for this long, so that a query does not wait once for each of its reads.
 pub const TIER_FAIL_FAST_FOR: Duration = Duration::from_secs(1);
-/// The pause after the store has refused the node's credentials or key, which only an operator can correct.
-pub const TIER_DENIED_RETRY: Duration = Duration::from_secs(120);
+/// The pause after the store has refused the node's credentials or key, which only an operator can correct. They are read again at
+/// its start, so a correction may take two pauses.
+pub const TIER_DENIED_RETRY: Duration = Duration::from_secs(60);
 /// The interval at which a shard's leader lists its objects, to find missing ones and remove orphans.
 pub const TIER_SWEEP_INTERVAL: Duration = Duration::from_secs(86_400);
 /// The interval of those listings while objects are missing, so that a repair is noticed soon.

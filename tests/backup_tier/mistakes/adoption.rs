@@ -764,8 +764,9 @@ async fn a_request_that_only_a_backup_store_has_is_taken_over_by_an_attachment_o
         fs::rename(source.path("backups"), &place).unwrap();
         source.wait_until_attachable(if is_mounted { &request } else { "unreadable or empty" }).await;
         source.lose_and_attach().await;
-        fs::rename(&place, source.path("backups")).unwrap();
         if !is_mounted {
+            source.assert_refused(&["adopt", &tier, "--later-deletes", "apply"], "unreadable or empty").await;
+            fs::rename(&place, source.path("backups")).unwrap();
             source.assert_refused(&["adopt", &tier], &request).await;
             source.assert_refused(&["adopt", &backups], &request).await;
             source.change_store(&["adopt", &backups, "--later-deletes", "apply"]).await.unwrap();

@@ -119,7 +119,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             if let Some(id) = adopted["newest_backup"].as_str().map(escaped) {
                 say!("the latest backup is {id}; if a copy made it, back up now, and delete the copy's backups")?;
             }
-            let renewed = "has a new grace period; if it was cancelled before a rollback, cancel it again";
+            let renewed = "has a new grace period; if it was cancelled before, or a copy made it, cancel it";
             let unapplied = "was not applied, because no store that the node can read has its query; repeat it";
             for (field, advice) in [("renewed_deletes", renewed), ("unapplied_deletes", unapplied)] {
                 for request in adopted[field].as_array().into_iter().flatten().filter_map(Value::as_str) {

@@ -4,21 +4,23 @@
 //! waits for `retention.free_after` or for an erasure.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_core::backup::ancestors;
-use millpond_core::cluster::{Catalogue, Recovery, UndecodableObject, Versioned};
+use millpond_core::cluster::{Catalogue, ClusterCommand, Recovery, UndecodableObject, Versioned};
 use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
 use millpond_core::recovery::description::ClusterDescription;
 use millpond_core::recovery::foreign_deletes;
+use millpond_core::storage::tier::{TieredBundle, shard_prefix};
 use millpond_core::time::nanos;
 use tokio::time::timeout;
 
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
-use crate::metadata::catalogue::change_catalogue;
+use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
 use crate::stores::ownership::{Ownership, TierUse, marked_tiers};
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, copies_dir, directory_url};
@@ -109,6 +111,41 @@ impl StorageHandle {
 }
 
 impl Worker {
+    /// Until an upload is committed, the tier's URL may be changed, and deletes must name what a failed one has left there.
+    pub(super) async fn record_attempt(&self) -> Result<(), JobError> {
+        let context = self.context();
+        let is_first = context.tier.recorded_url().is_none() && Ownership::of_tier(context).is_supported();
+        let Some(url) = context.tier.directory_url().filter(|_| is_first) else { return Ok(()) };
+        self.change_formers(|catalogue| Ok(FormerTier::at(url.clone()).record(catalogue))).await
+    }
+
+    /// Forgets the attempts in the directory that is now in use. Another URL leads there too if it has the `first` upload.
+    pub(super) async fn forget_attempts(&self, first: Option<&TieredBundle>) -> Result<(), JobError> {
+        let (context, own) = (self.context(), self.storage.writable_directory()?);
+        for url in FormerTier::urls(context.state.cluster().current().catalogue()).map_err(JobError::failed)? {
+            let has_upload = async {
+                let dir = format!("{own}/{}/{}", shard_prefix(first?.shard), first?.entry.dir());
+                let store = url.strip_suffix(&format!("/{own}"))?.to_owned();
+                context.env.stores.open(store, false).await.ok()?.has_any(dir).await.ok()
+            };
+            if Some(&url) == context.tier.directory_url().as_ref()
+                || timeout(limits::TIER_SILENCE_MAX, has_upload).await == Ok(Some(true))
+            {
+                self.change_formers(|catalogue| Ok(FormerTier::get(catalogue, &url)?.map(|it| it.remove()))).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn change_formers(
+        &self,
+        decide: impl Fn(&Catalogue) -> Result<Option<ClusterCommand>, CatalogueError>,
+    ) -> Result<(), JobError> {
+        let cluster = self.context().state.cluster().current();
+        let changed = update_catalogue(self.context(), cluster, |cluster| ready(decide(cluster.catalogue()))).await;
+        changed.map(drop).map_err(JobError::waiting)
+    }
+
     pub(super) async fn maintain_former_tiers(&self, is_purging: bool) -> Result<(), JobError> {
         let (storage, context) = (&self.storage, self.context());
         if !self.leads(ShardId::METADATA) || !storage.inherit_unread_deletes().await? {

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use millpond_core::cluster::{NotOwned, SweepFacts, UnaccountedObjects};
+use millpond_core::cluster::{ClusterCommand, NotOwned, SweepFacts, UnaccountedObjects};
 use millpond_core::entry::{RaftPosition, TierEntry};
 use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
@@ -24,7 +24,7 @@ use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::metadata::catalogue::change_catalogue;
-use crate::stores::ownership::{Ownership, OwnershipError, TierUse, check_adopted};
+use crate::stores::ownership::{Ownership, OwnershipError, TierUse, check_adopted, sweep_facts};
 
 /// How many of each shard's bundles are looked for in a store without markers.
 const BUNDLES_EXPECTED: usize = 3;
@@ -259,16 +259,12 @@ impl Sweeper {
         let held_until = Self::hold(worker, &view, &audit.orphans, is_purging);
         let is_own = |name: &String| own.contains(dir_of(name));
         let (mut due, mut kept): (Vec<_>, Vec<_>) = audit.orphans.into_iter().partition(is_own);
-        let (facts, name) = (sweep_facts(worker, &view), shard.0.to_string());
-        let catalogue = worker.context().state.cluster().current().catalogue().clone();
-        let recorded = catalogue.get::<UnaccountedObjects>(&name).map_err(JobError::failed)?;
-        let recorded = recorded.map(|it| it.value).unwrap_or_default();
-        let waits = recorded.observe(&kept, &facts);
+        let (waits, record) = observe(worker, &view, &kept, &due)?;
         // A new leader does not know which orphans the last one has held.
         if is_purging {
             due.append(&mut kept);
         }
-        let is_spared = |name: &String| waits.has_original && facts.is_retained(name);
+        let is_spared = |name: &String| waits.has_original && TierEntry::last_offset_of(name) >= Some(view.first);
         let is_upload = |name: &String| uploads.iter().any(|dir| dir == dir_of(name));
         kept.extend(due.extract_if(.., |name| is_spared(name) && !is_upload(name)));
         let held = due.extract_if(.., |name| held_until.is_some() && !is_upload(name));
@@ -281,23 +277,11 @@ impl Sweeper {
         self.describe(worker, barrier, &view).await?;
         worker.own_tier(if due.is_empty() && held.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
         // No wait begins in a store that is not this cluster's.
-        if waits != recorded {
-            change_catalogue(worker.context(), catalogue.put(&name, &waits)).await.map_err(JobError::waiting)?;
+        if let Some(record) = record {
+            change_catalogue(worker.context(), record).await.map_err(JobError::waiting)?;
         }
         if !due.is_empty() {
-            check_name(worker.context(), |_| true).await.map_err(JobError::failed)?;
-        }
-        for orphan in &due {
-            store.delete(shard, orphan).await?;
-        }
-        worker.context().metrics.of::<StorageMetrics>().swept(due.len());
-        // Removals succeed in an empty mount point.
-        if is_purging && !due.is_empty() {
-            worker.own_tier(TierUse::Check).await?;
-            let left: BTreeSet<String> = store.list(shard).await?.into_iter().collect();
-            if due.iter().any(|name| left.contains(name)) {
-                return Err(JobError::waiting("the tier still has objects that were removed"));
-            }
+            remove(worker, shard, &due, is_purging).await?;
         }
         if is_settled && Self::notice(worker).is_none() {
             worker.storage.progress.lock().uploads.entry(shard).or_default().drain(..uploads.len());
@@ -322,21 +306,48 @@ impl Sweeper {
     }
 }
 
+async fn remove(worker: &Worker, shard: ShardId, objects: &[String], is_purging: bool) -> Result<(), JobError> {
+    let context = worker.context();
+    check_name(context, |_| true).await.map_err(JobError::failed)?;
+    for object in objects {
+        context.tier.delete(shard, object).await?;
+    }
+    context.metrics.of::<StorageMetrics>().swept(objects.len());
+    // Removals succeed in an empty mount point.
+    if is_purging {
+        worker.own_tier(TierUse::Check).await?;
+        let left: BTreeSet<String> = context.tier.list(shard).await?.into_iter().collect();
+        if objects.iter().any(|name| left.contains(name)) {
+            return Err(JobError::waiting("the tier still has objects that were removed"));
+        }
+    }
+    Ok(())
+}
+
 fn dir_of(object: &str) -> &str {
     object.split_once('/').map_or(object, |(dir, _)| dir)
 }
 
-fn sweep_facts(worker: &Worker, view: &ShardView) -> SweepFacts {
-    let context = worker.context();
+/// Returns the waits of a shard's unaccounted objects, and the command that records them if they have changed.
+fn observe(
+    worker: &Worker,
+    view: &ShardView,
+    objects: &[String],
+    own: &[String],
+) -> Result<(UnaccountedObjects, Option<ClusterCommand>), JobError> {
+    let (context, directory) = (worker.context(), worker.storage.writable_directory()?);
     let is_erasing = context.state.deletes().active().is_ok_and(|it| !it.erasing.is_empty() || !it.purging.is_empty());
-    SweepFacts {
-        cluster: context.config().cluster.name.as_str().to_owned(),
-        epoch: Ownership::of_tier(context).epoch(),
-        is_inherited: context.state.time().accepted_retention().is_none_or(|it| it.is_inherited),
+    let facts = SweepFacts {
         offsets: view.first..view.end,
         replaced_below: is_erasing.then(|| first_local(&tier_of(view), view.first)),
-        now: context.now(),
-    }
+        ..sweep_facts(context, directory).map_err(JobError::failed)?
+    };
+    let cluster = context.state.cluster().current();
+    let name = UnaccountedObjects::name(directory, view.shard);
+    let recorded = UnaccountedObjects::of(cluster.catalogue(), directory, view.shard).map_err(JobError::failed)?;
+    let waits = recorded.observe(objects, own, &facts);
+    let record = (waits != recorded).then(|| cluster.catalogue().put(&name, &waits));
+    Ok((waits, record))
 }
 
 fn report_unaccounted(worker: &Worker, shard: ShardId, kept: &[String]) {

@@ -3,13 +3,12 @@
 //! One segment is in memory at a time. An upload that fails leaves orphans, which the tierer removes. The caller must hold the permit.
 
 use std::collections::BTreeSet;
-use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use millpond_core::block::bloom;
-use millpond_core::cluster::{ClusterCommand, ClusterState};
+use millpond_core::cluster::ClusterCommand;
 use millpond_core::entry::{BundleMeta, RaftPosition, SegmentMeta, TierEntry};
 use millpond_core::id::{NodeId, RaftIndex, ShardId, Term};
 use millpond_core::query::ShardView;
@@ -29,10 +28,10 @@ use crate::maintenance::control::propose_locally;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::maintenance::report::ProbeTier;
-use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
+use crate::metadata::catalogue::change_catalogue;
 use crate::shards::state_machine::{self, IndexedBlocks, StateMachineError};
-use crate::stores::ownership::{Ownership, TierUse};
-use crate::tier::{FormerTier, TierLocation};
+use crate::stores::ownership::TierUse;
+use crate::tier::TierLocation;
 
 /// An upload in progress.
 pub(super) struct Upload<'w> {
@@ -146,14 +145,7 @@ impl<'w> Upload<'w> {
         let context = worker.context();
         let bundle = BundleMeta { span, segments: 0, file_bytes: 0 };
         let nonce = TierEntry::tagged_nonce(context.config().cluster.name.as_str(), context.env.random.next_u64());
-        // Until an upload is committed, the URL may be changed, and deletes must name what a failed one has left there.
-        let is_first = context.tier.recorded_url().is_none() && Ownership::of_tier(context).is_supported();
-        if let Some(attempted) = context.tier.directory_url().filter(|_| is_first).map(FormerTier::at) {
-            let record = |cluster: Arc<ClusterState>| {
-                ready(Ok::<_, CatalogueError>(attempted.clone().record(cluster.catalogue())))
-            };
-            update_catalogue(context, context.state.cluster().current(), record).await.map_err(JobError::waiting)?;
-        }
+        worker.record_attempt().await?;
         let target = TieredBundle { shard, entry: TierEntry { bundle, term, nonce } };
         worker.storage.progress.lock().uploads.entry(shard).or_default().push(target.entry.dir());
         Ok(Self {
@@ -217,6 +209,7 @@ impl<'w> Upload<'w> {
         let probe = self.upload_index(worker.with_dir_lock(shard, open).await?).await?;
         self.check_replicas(probe).await?;
         let (context, entry) = (worker.context(), self.target.entry);
+        let is_first = context.tier.recorded_url().is_none();
         match (context.tier.recorded_url(), self.url) {
             (Some(recorded), Some(used)) if recorded == used => {}
             (None, Some(url)) => {
@@ -228,11 +221,7 @@ impl<'w> Upload<'w> {
             _ => return Err(JobError::failed("another node has recorded another URL for the tier")),
         }
         worker.own_tier(TierUse::Change).await?;
-        let own = context.tier.directory_url().unwrap_or_default();
-        let forget = |cluster: Arc<ClusterState>| {
-            ready(FormerTier::get(cluster.catalogue(), &own).map(|it| Some(it?.remove())).map_err(CatalogueError::from))
-        };
-        update_catalogue(context, context.state.cluster().current(), forget).await.map_err(JobError::waiting)?;
+        worker.forget_attempts(is_first.then_some(&self.target)).await?;
         // If the share was away for a moment, some objects are only in its mount point.
         let is_complete =
             tier::audit(&[entry], entry.term, context.tier.list_upload(shard, &entry).await?).incomplete.is_empty();

@@ -106,6 +106,10 @@ fn show(plan: &AttachPlan) -> Result<()> {
             saved.request.stage.name()
         ));
     }
+    let undescribed = old.deletes.iter().filter(|saved| saved.version > old.deletes_version);
+    kept.extend(undescribed.map(|saved| {
+        format!("Only a backup store has this one, so cancel it if a copy made it: {}", escaped(saved.summary().trim()))
+    }));
     let mut missing = vec![
         "Records that were not tiered yet. A backup may have them.".to_owned(),
         "Tokens, rules, feeds and committed offsets, and the pipelines with their redactions.".to_owned(),
@@ -119,9 +123,9 @@ fn show(plan: &AttachPlan) -> Result<()> {
     missing.extend(plan.unread_stores.iter().map(of_store));
     missing.extend(plan.later_deletes.iter().map(|saved| {
         format!(
-            "A delete request of another cluster with these records. Unless that was a copy, adopt the tier with `--later-deletes apply` \
-             before you let clients in: {}",
-            saved.summary().trim()
+            "A delete request that only a backup store has. Unless it was cancelled or a copy made it, adopt the tier with \
+             `--later-deletes apply` before you let clients in: {}",
+            escaped(saved.summary().trim())
         )
     }));
     let warning = "Deleted records return if the request was made while the tier could not be changed, or after this copy of it, and is not named above.";
