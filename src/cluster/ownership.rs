@@ -71,11 +71,6 @@ pub enum NotOwned {
          other copies are gone and `millpond upgrade finish` has run here"
     )]
     UsedAfterUpgrade,
-    #[error(
-        "it has bundles that this cluster neither lists nor recognizes, so this may be a copy of a cluster that still runs. If it \
-         is not, and `millpond upgrade finish` has run here"
-    )]
-    ForeignBundles,
     #[error("it is attached read-only. If the cluster that wrote it is gone for good")]
     ReadOnly,
 }

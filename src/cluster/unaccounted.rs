@@ -3,7 +3,6 @@
 //! The start of each wait is in the catalogue, so that neither a restart nor a new leader shortens or restarts it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::time::Duration;
 
 use millpond_base::entry::TierEntry;
@@ -21,10 +20,10 @@ pub struct UnaccountedObjects {
     epoch: u64,
     /// When each bundle's directory, or each unfinished write, was first seen, in nanoseconds since the Unix epoch.
     since: BTreeMap<String, i64>,
-    /// Whether another cluster seems to upload here. Until an adoption, even an erasure then spares what that one may need.
+    /// Whether another cluster seems to upload here. Until an adoption, even an erasure then removes only this node's uploads.
     pub has_original: bool,
-    /// The last offset in an older build's bundles that this cluster has replaced or dropped. An original uploads only later ones.
-    replaced_through: Option<Offset>,
+    /// The last offset in the bundles of an older build that this cluster has ever listed. An original uploads only later ones.
+    inherited_through: Option<Offset>,
 }
 
 /// What a sweep knows besides the names of the objects.
@@ -36,18 +35,9 @@ pub struct SweepFacts {
     pub may_have_original: bool,
     /// Whether any shard has recorded that it has.
     pub has_original: bool,
-    /// The offsets that the shard has.
-    pub offsets: Range<Offset>,
-    /// During an erasure, the end of the listed bundles, of which an earlier leader may have replaced some.
-    pub replaced_below: Option<Offset>,
+    /// The shard's end, if it is known.
+    pub end: Option<Offset>,
     pub now: i64,
-}
-
-impl SweepFacts {
-    /// Returns true if an object has not expired here, so that an original would still need it.
-    fn is_retained(&self, object: &str) -> bool {
-        TierEntry::last_offset_of(object) >= Some(self.offsets.start)
-    }
 }
 
 impl CatalogueValue for UnaccountedObjects {
@@ -73,29 +63,27 @@ impl UnaccountedObjects {
         Ok(catalogue.get(&Self::name(directory, shard))?.map(|it| it.value).unwrap_or_default())
     }
 
-    /// Returns true for the index, which is uploaded last, of an unlisted bundle that does not seem to be this cluster's.
-    pub fn shows_original(&self, object: &str, facts: &SweepFacts) -> bool {
-        let last = TierEntry::last_offset_of(object);
-        let is_foreign = last >= Some(facts.offsets.end) || !TierEntry::is_tagged(&facts.cluster, object);
-        let may_be_replaced = last < facts.replaced_below || last <= self.replaced_through;
-        object.ends_with("/index-0") && facts.is_retained(object) && is_foreign && !may_be_replaced
-    }
-
-    /// Returns the waits of exactly these objects, of which the new ones begin now. Those that are spared have none.
-    /// `own` has the unlisted objects that are accounted for.
+    /// Returns the waits of exactly these objects, of which the new ones begin now. Beside an original, there are none.
+    /// `own` has the directories of the bundles that are accounted for.
     #[must_use]
-    pub fn observe(&self, objects: &[String], own: &[String], facts: &SweepFacts) -> Self {
+    pub fn observe(&self, objects: &[String], own: &BTreeSet<String>, facts: &SweepFacts) -> Self {
         let SweepFacts { epoch, now, .. } = *facts;
-        let has_original =
-            facts.may_have_original && (facts.has_original || objects.iter().any(|it| self.shows_original(it, facts)));
-        let others = objects.iter().filter(|object| !has_original || !facts.is_retained(object));
+        let is_untagged = |name: &str| !TierEntry::is_tagged(&facts.cluster, name);
+        let inherited = own.iter().filter(|dir| facts.may_have_original && is_untagged(dir));
+        let inherited_through =
+            inherited.filter_map(|dir| TierEntry::last_offset_of(dir)).max().max(self.inherited_through);
+        let is_foreign = |object: &String| {
+            let last = TierEntry::last_offset_of(object);
+            facts.end.is_some() && last >= facts.end || is_untagged(object) && last > inherited_through
+        };
+        // The index is uploaded last.
+        let mut whole = objects.iter().filter(|object| object.ends_with("/index-0"));
+        let has_original = facts.may_have_original && (facts.has_original || whole.any(is_foreign));
         let start = |name: &str| self.since.get(name).filter(|_| self.epoch == epoch).map_or(now, |it| now.min(*it));
-        let names: BTreeSet<_> = others.map(|object| wait_name(object)).collect();
+        let names: BTreeSet<_> = objects.iter().filter(|_| !has_original).map(|object| wait_name(object)).collect();
         let since: BTreeMap<_, _> =
             names.into_iter().take(TIER_UNACCOUNTED_MAX).map(|name| (name.to_owned(), start(name))).collect();
-        let replaced = own.iter().filter(|it| facts.may_have_original && !TierEntry::is_tagged(&facts.cluster, it));
-        let replaced_through = replaced.filter_map(|it| TierEntry::last_offset_of(it)).max().max(self.replaced_through);
-        Self { epoch: if since.is_empty() { self.epoch } else { epoch }, since, has_original, replaced_through }
+        Self { epoch: if since.is_empty() { self.epoch } else { epoch }, since, has_original, inherited_through }
     }
 
     /// Returns for how long an object must still stay, or `None` if its wait has not begun.
@@ -120,50 +108,35 @@ mod tests {
     #[test]
     fn a_wait_continues_from_its_record_until_an_adoption_restarts_it() {
         let objects = ["0-9-1-a/index-0#1", "0-9-1-a/index-0"].map(String::from);
-        let first = UnaccountedObjects::default().observe(&objects[..1], &[], &at(10, 0));
-        let later = UnaccountedObjects::decode(&first.encode()).unwrap().observe(&objects, &[], &at(70, 0));
+        let first = UnaccountedObjects::default().observe(&objects[..1], &[].into(), &at(10, 0));
+        let later = UnaccountedObjects::decode(&first.encode()).unwrap().observe(&objects, &[].into(), &at(70, 0));
         assert_eq!([0, 1].map(|at| left(&later, &objects[at], 110)), [Some(0), Some(60)]);
-        assert_eq!(left(&later.observe(&objects, &[], &at(110, 7)), &objects[0], 110), Some(100));
-        assert_eq!(later.observe(&[], &[], &at(110, 7)), UnaccountedObjects::default());
+        assert_eq!(left(&later.observe(&objects, &[].into(), &at(110, 7)), &objects[0], 110), Some(100));
+        assert_eq!(later.observe(&[], &[].into(), &at(110, 7)), UnaccountedObjects::default());
     }
 
     #[test]
     fn only_a_whole_bundle_of_another_cluster_shows_an_original_whose_objects_stay_until_an_adoption() {
-        let offsets = Offset(10)..Offset(30);
         let facts =
-            SweepFacts { cluster: "logs".to_owned(), may_have_original: true, offsets, ..SweepFacts::default() };
-        let erasing = SweepFacts { replaced_below: Some(Offset(20)), ..facts.clone() };
-        let object = |last, cluster, file| format!("0-{last}-1-{:016x}/{file}", TierEntry::tagged_nonce(cluster, 7));
-        let none = UnaccountedObjects::default();
+            SweepFacts { cluster: "logs".to_owned(), may_have_original: true, end: Some(Offset(30)), ..at(0, 0) };
+        let object = |last, cluster, file| format!("0-{last}-1-{:016x}{file}", TierEntry::tagged_nonce(cluster, 7));
+        let known = UnaccountedObjects::default().observe(&[], &[object(19, "other", "")].into(), &facts);
+        let wait =
+            |object: &String, facts| left(&known.observe(std::slice::from_ref(object), &[].into(), facts), object, 0);
+        let noticed = SweepFacts { has_original: true, ..facts.clone() };
+        let adopted = SweepFacts { may_have_original: false, ..noticed.clone() };
         for (object, expected) in [
-            (object(9, "other", "index-0"), [false, false]),
-            (object(19, "other", "index-0"), [true, false]),
-            (object(29, "other", "index-0"), [true, true]),
-            (object(29, "other", "0-29.blocks"), [false, false]),
-            (object(29, "logs", "index-0"), [false, false]),
-            (object(39, "logs", "index-0"), [true, true]),
+            (object(19, "other", "/index-0"), Some(100)),
+            (object(29, "other", "/index-0"), None),
+            (object(29, "other", "/0-29.blocks"), Some(100)),
+            (object(29, "logs", "/index-0"), Some(100)),
+            (object(39, "logs", "/index-0"), None),
         ] {
-            let objects = [object];
             assert_eq!(
-                [&facts, &erasing].map(|facts| none.observe(&objects, &[], facts).has_original),
-                expected,
-                "{objects:?}"
+                [&facts, &noticed, &adopted].map(|facts| wait(&object, facts)),
+                [expected, None, Some(100)],
+                "{object}"
             );
         }
-        let objects = [9, 19].map(|last| object(last, "other", "index-0"));
-        assert!(
-            !none.observe(&[], &objects, &facts).observe(&objects, &[], &facts).has_original,
-            "held across a restart"
-        );
-        let waits = none.observe(&objects, &[], &SweepFacts { has_original: true, ..erasing });
-        assert_eq!([0, 1].map(|at| left(&waits, &objects[at], 1_000)), [Some(0), None]);
-        assert_eq!(
-            left(
-                &waits.observe(&objects, &[], &SweepFacts { may_have_original: false, has_original: true, ..facts }),
-                &objects[1],
-                1_000
-            ),
-            Some(0)
-        );
     }
 }

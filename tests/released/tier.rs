@@ -1,6 +1,6 @@
 //! The formats of cluster version 7, and that a mixed cluster does not use them.
 
-use crate::harness::{TestCluster, WAIT_TIMEOUT, files, now, repository, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, files, metric, now, repository, wait_until};
 use crate::release::{Release, prepare_node, this_build};
 use crate::{JSON, PUSH};
 
@@ -186,6 +186,18 @@ async fn an_erasure_in_an_upgraded_copy_spares_the_bundles_of_an_original_that_r
     };
     await_status("a cluster that still runs").await;
     await_status(r#""stage":"hidden""#).await;
+
+    // Nor does the copy's own retention remove anything.
+    let file = world.path_of("cluster.toml");
+    let settings = std::fs::read_to_string(&file).unwrap() + "[retention]\nage = '1s'\nfree_after = '0s'\n";
+    std::fs::write(&file, settings).unwrap();
+    world.run(&["config", "reload", "--node", &node]).await;
+    world.end_waits(1).await;
+    wait_until("both bundles are kept", WAIT_TIMEOUT, async || {
+        let kept = metric(&world, 1, "millpond_tier_objects_unaccounted").await;
+        if kept == 4 { Ok(()) } else { Err(kept.to_string()) }
+    })
+    .await;
     assert!(segments.iter().all(|segment| segment.exists()));
     assert!(world.run_failing(&["store", "adopt", &url, "--node", &node]).await.contains("that this cluster lacks"));
     world.run(&["store", "adopt", &url, "--accept-data-loss", "--node", &node]).await;

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::future::ready;
 
 use futures_util::future::{BoxFuture, try_join_all};
-use futures_util::stream::{self, StreamExt as _};
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_core::backup::wire::ExtendedRequest;
-use millpond_core::cluster::{NotOwned, SweepFacts, UnaccountedObjects};
+use millpond_core::cluster::{NotOwned, UnaccountedObjects};
 use millpond_core::config::BackupStoreUrl;
-use millpond_core::id::{NodeId, Offset, ShardId, Term};
+use millpond_core::entry::TierEntry;
+use millpond_core::id::{NodeId, ShardId, Term};
 use millpond_core::limits;
 use millpond_core::storage::tier::audit;
 use tokio::time::timeout;
@@ -29,6 +30,8 @@ pub(crate) enum RollbackSign {
     Store(#[from] BackupStoreError),
     #[error(transparent)]
     Catalogue(#[from] CatalogueError),
+    #[error("{0}")]
+    Shard(String),
     #[error("{url} did not respond")]
     Silent { url: String },
     #[error("node {node} does not confirm the backup store {url}: {why}")]
@@ -67,30 +70,39 @@ pub(crate) async fn check(context: &NodeContext, needs_proof: bool) -> Outcome {
     }
     try_join_all(checks).await?;
     if has_original(context).await? {
-        return Err(Ownership::of_tier(context).refusal(NotOwned::ForeignBundles).into());
+        return Err(Ownership::of_tier(context).foreign_bundles().into());
     }
     Ok(())
 }
 
-/// Returns true if any shard's directory has a bundle of an original that writes no markers. One that cannot be listed now is left to
-/// the sweeps, which look for the same before they remove anything.
-pub(crate) async fn has_original(context: &NodeContext) -> Result<bool, OwnershipError> {
+/// Returns true if any shard's directory has a bundle of an original that writes no markers.
+pub(crate) async fn has_original(context: &NodeContext) -> Result<bool, RollbackSign> {
     let is_used = context.tier.recorded_url().is_some() && context.tier.ignored_url().is_none();
     let Some(directory) = context.tier.directory().filter(|_| is_used) else { return Ok(false) };
-    let facts = &sweep_facts(context, directory.id)?;
+    let facts = &sweep_facts(context, directory.id).map_err(CatalogueError::from)?;
     if facts.has_original || !facts.may_have_original {
         return Ok(facts.has_original);
     }
-    let shows_original = |shard| async move {
-        let names = context.tier.list(shard).await.ok()?;
-        let own = peer::shard_tier(context, shard).await.ok()?;
-        let facts = SweepFacts { offsets: own.first..Offset(u64::MAX), ..facts.clone() };
-        let known = UnaccountedObjects::of(context.state.cluster().current().catalogue(), directory.id, shard).ok()?;
-        Some(audit(&own.bundles, Term(u64::MAX), names).orphans.iter().any(|name| known.shows_original(name, &facts)))
+    let shards = || (0..context.state.shards().count()).map(ShardId);
+    let listed = |shard| async move {
+        peer::shard_tier(context, shard).await.map(|own| own.bundles).map_err(RollbackSign::Shard)
     };
-    let shards = stream::iter(0..context.state.shards().count()).map(ShardId);
-    let found = shards.map(shows_original).buffered(limits::SHARDS as usize).any(|it| ready(it == Some(true)));
-    Ok(timeout(limits::BACKUP_DELETES_DEADLINE, found).await.unwrap_or(false))
+    let all: Vec<_> = stream::iter(shards()).map(listed).buffered(limits::SHARDS as usize).try_concat().await?;
+    // No original needs the bundles that this cluster has uploaded itself.
+    if all.iter().all(|entry| TierEntry::is_tagged(&facts.cluster, &entry.dir())) {
+        return Ok(false);
+    }
+    let shows_original = |shard| async move {
+        let names = context.tier.list(shard).await.map_err(OwnershipError::from)?;
+        let own = listed(shard).await?;
+        let known = UnaccountedObjects::of(context.state.cluster().current().catalogue(), directory.id, shard);
+        let orphans = audit(&own, Term(u64::MAX), names).orphans;
+        Ok(known
+            .map_err(CatalogueError::from)?
+            .observe(&orphans, &own.iter().map(TierEntry::dir).collect(), facts)
+            .has_original)
+    };
+    stream::iter(shards()).map(shows_original).buffered(limits::SHARDS as usize).try_any(ready).await
 }
 
 async fn ask_writer(context: &NodeContext, node: NodeId, url: String, needs_proof: bool) -> Outcome {

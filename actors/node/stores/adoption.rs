@@ -79,6 +79,16 @@ fn check_cancelled(
     )))
 }
 
+/// Which of another cluster's bundles the tier's descriptions may lack.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Undescribed {
+    None,
+    /// A copy may have stopped before it published them.
+    Newest,
+    /// An older build describes nothing.
+    Any,
+}
+
 /// What the admin has to know after an adoption.
 #[derive(Debug, Serialize)]
 pub struct Adoption {
@@ -137,11 +147,16 @@ impl StorageHandle {
             )));
         }
         let mut other: Option<ClusterDescription> = unless_damaged(other)?;
-        let was_used = matches!(
-            checked,
-            Err(OwnershipError::NotOwned { why: NotOwned::UsedByCopy | NotOwned::UsedAfterUpgrade, .. })
-        ) || rollback::has_original(&self.context).await?;
-        let unlisted = self.unlisted_records(&*store, directory, other.as_ref(), was_used).await?;
+        let undescribed = match checked {
+            _ if rollback::has_original(&self.context).await.map_err(|why| Unavailable(why.to_string()))? => {
+                Undescribed::Any
+            }
+            Err(OwnershipError::NotOwned { why: NotOwned::UsedByCopy | NotOwned::UsedAfterUpgrade, .. }) => {
+                Undescribed::Newest
+            }
+            Ok(()) | Err(_) => Undescribed::None,
+        };
+        let unlisted = self.unlisted_records(&*store, directory, other.as_ref(), undescribed).await?;
         if unlisted > 0
             && !request.accept_data_loss
             && matches!(checked, Err(OwnershipError::NotOwned { why: NotOwned::Outdated, .. }))
@@ -207,17 +222,12 @@ impl StorageHandle {
             return Ok(Vec::new());
         }
         let (copies, unread) = locations::deletes_of(&self.context.config(), other).await;
-        let needs_all = is_attached && request.later_deletes != Some(LaterDeletes::Ignore);
-        let is_needed = |known: &BackupStoreUrl| needs_all && unread.iter().any(|url| known.is(url));
-        if let Some(url) = locations::known_urls(cluster)?.into_iter().find(is_needed) {
+        let needs_all = is_attached && request.later_deletes != Some(LaterDeletes::Ignore) && !request.accept_data_loss;
+        if let Some(url) = unread.first().filter(|_| needs_all) {
             return Err(Refused(format!(
                 "the backup store {url} is unreadable or empty, and may have delete requests that the tier lacks. Restore access to it. \
-                 If it is gone for good, run `millpond store detach {url}`, or pass `--later-deletes ignore`"
+                 If it is gone for good, pass `--later-deletes ignore`, or --accept-data-loss to apply the requests of other stores"
             )));
-        }
-        if needs_all {
-            // The unreadable ones were detached, and stay so.
-            other.backup_stores.retain(|url| !unread.contains(url));
         }
         let doubtful = if is_attached { other.add_later_deletes(&copies) } else { Vec::new() };
         for copy in copies.into_iter().filter(|copy| copy.cluster == other.cluster.0) {
@@ -229,13 +239,13 @@ impl StorageHandle {
     }
 
     /// Counts the records in the bundles that this cluster neither lists nor has dropped. A listing stands in for a lost description,
-    /// and for the last one, which a copy that `was_used` may not have published.
+    /// and finds the `undescribed` bundles.
     async fn unlisted_records(
         &self,
         store: &dyn ObjectStore,
         TierDirectory { id: directory, is_read_only }: TierDirectory,
         other: Option<&ClusterDescription>,
-        was_used: bool,
+        undescribed: Undescribed,
     ) -> Outcome<u64> {
         let shards = other.map_or(self.context.state.shards().count(), |other| other.shards);
         let mut records = 0;
@@ -246,13 +256,13 @@ impl StorageHandle {
                 (first, listed) = (own.first, own.bundles.iter().map(TierEntry::dir).collect());
             }
             let description: Option<ShardDescription> = described(store, directory, shard).await?;
-            if description.is_none() || was_used && !is_read_only {
-                let undescribed =
-                    description.as_ref().map_or(first, |it| first_local(&it.bundles, it.first).max(first));
+            if description.is_none() || undescribed != Undescribed::None && !is_read_only {
+                let described = description.as_ref().map_or(first, |it| first_local(&it.bundles, it.first).max(first));
+                let start = if undescribed == Undescribed::Any { Offset(0) } else { described };
                 let names = store.list(format!("{directory}/{}", shard_prefix(shard))).await?;
                 let unlisted =
                     names.iter().filter_map(|name| name.split_once('/')).filter(|(dir, _)| !listed.contains(*dir));
-                let spans = unlisted.filter_map(|(_, file)| segment_offsets(file)).filter(|(_, to)| *to >= undescribed);
+                let spans = unlisted.filter_map(|(_, file)| segment_offsets(file)).filter(|(_, to)| *to >= start);
                 records += spans.map(|(from, to)| to.0.saturating_sub(from.0).saturating_add(1)).sum::<u64>();
             }
             let Some(ShardDescription { bundles, .. }) = description else { continue };

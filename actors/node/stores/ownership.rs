@@ -77,6 +77,10 @@ pub enum OwnershipError {
         "the backup store {url} is unreadable or empty. Mount the right one. If it is gone for good, run `millpond backup forget {url}`, but not in a copy of a cluster, which could then remove records from the original's tier"
     )]
     Unconfirmed { url: String },
+    #[error(
+        "nothing is removed from {url}: it has bundles that this cluster does not recognize, so this may be a copy of a cluster that still runs. Finish any upgrade. Then run `millpond store detach {url}` in a copy, or else `millpond store adopt {url}`"
+    )]
+    ForeignBundles { url: String },
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
@@ -165,6 +169,10 @@ impl<'a> Ownership<'a> {
 
     pub fn refusal(&self, why: NotOwned) -> OwnershipError {
         OwnershipError::NotOwned { url: self.url.clone(), why }
+    }
+
+    pub fn foreign_bundles(self) -> OwnershipError {
+        OwnershipError::ForeignBundles { url: self.url }
     }
 
     fn object(&self, marker: Marker) -> String {

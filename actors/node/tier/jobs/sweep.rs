@@ -13,7 +13,6 @@ use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
 use millpond_core::query::ShardView;
 use millpond_core::recovery::description::ShardDescription;
-use millpond_core::shard::first_local;
 use millpond_core::storage::segment_list::ListEntry;
 use millpond_core::storage::tier;
 use tokio::time::{Instant, timeout};
@@ -76,6 +75,7 @@ impl StorageHandle {
             OwnershipError::Catalogue(_) | OwnershipError::Unreachable(_) => JobError::waiting(error),
             OwnershipError::NotOwned { .. }
             | OwnershipError::Plaintext { .. }
+            | OwnershipError::ForeignBundles { .. }
             | OwnershipError::Renamed { .. }
             | OwnershipError::Unconfirmed { .. }
             | OwnershipError::Undecodable(_) => JobError::failed(error),
@@ -142,6 +142,8 @@ pub(super) struct Sweeper {
     held: BTreeSet<String>,
     /// The wait by which the last sweep kept objects, if it kept any.
     kept_for: Option<Duration>,
+    /// Whether the last sweep saw signs of an original that writes no markers.
+    pub(super) has_original: bool,
     /// The bundles that were last published.
     described: Option<(Destination, Vec<TierEntry>)>,
 }
@@ -154,7 +156,7 @@ impl Sweeper {
     pub(crate) fn new() -> Self {
         let (due_at, unsettled_until) = (Instant::now(), Instant::now() + limits::TIER_REQUEST_DEADLINE);
         let (listed, held) = Default::default();
-        Self { due_at, unsettled_until, listed, held, kept_for: None, described: None }
+        Self { due_at, unsettled_until, listed, held, kept_for: None, has_original: false, described: None }
     }
 
     pub(super) fn note_upload(&mut self, outcome: &Result<TierEntry, JobError>) {
@@ -184,7 +186,9 @@ impl Sweeper {
         let is_known_lost =
             worker.storage.progress.lock().tiers.get(&shard).is_some_and(|status| status.missing_objects > 0);
         let is_shorter = self.kept_for.is_some_and(|delay| worker.context().removal_delay() < delay);
-        if has_orphans || is_purging || is_shorter || worker.context().tier.take_suspect(shard) && !is_known_lost {
+        let is_adopted = self.has_original && Ownership::of_tier(worker.context()).epoch() > 0;
+        let is_changed = has_orphans || is_shorter || is_adopted;
+        if is_changed || is_purging || worker.context().tier.take_suspect(shard) && !is_known_lost {
             self.due_at = Instant::now();
         }
         if Instant::now() < self.due_at {
@@ -259,14 +263,13 @@ impl Sweeper {
         let held_until = Self::hold(worker, &view, &audit.orphans, is_purging);
         let is_own = |name: &String| own.contains(dir_of(name));
         let (mut due, mut kept): (Vec<_>, Vec<_>) = audit.orphans.into_iter().partition(is_own);
-        let (waits, record) = observe(worker, &view, &kept, &due)?;
+        let (waits, record) = observe(worker, &view, &kept, &own)?;
         // A new leader does not know which orphans the last one has held.
         if is_purging {
             due.append(&mut kept);
         }
-        let is_spared = |name: &String| waits.has_original && TierEntry::last_offset_of(name) >= Some(view.first);
         let is_upload = |name: &String| uploads.iter().any(|dir| dir == dir_of(name));
-        kept.extend(due.extract_if(.., |name| is_spared(name) && !is_upload(name)));
+        kept.extend(due.extract_if(.., |name| waits.has_original && !is_upload(name)));
         let held = due.extract_if(.., |name| held_until.is_some() && !is_upload(name));
         let held: BTreeSet<String> = held.map(|name| dir_of(&name).to_owned()).collect();
         let removal_time = worker.context().removal_time();
@@ -293,9 +296,10 @@ impl Sweeper {
         let sooner = sooner.chain(held_until.filter(|_| !held.is_empty()));
         self.due_at = sooner.fold(Instant::now() + interval, Instant::min);
         self.kept_for = (!kept.is_empty() || !held.is_empty()).then_some(delay);
+        self.has_original = waits.has_original;
         (self.listed, self.held) = (tier, held);
         if is_purging && !kept.is_empty() {
-            return Err(JobError::failed(Ownership::of_tier(worker.context()).refusal(NotOwned::ForeignBundles)));
+            return Err(JobError::failed(Ownership::of_tier(worker.context()).foreign_bundles()));
         }
         if is_purging && !self.held.is_empty() {
             return Err(JobError::waiting(
@@ -333,19 +337,15 @@ fn observe(
     worker: &Worker,
     view: &ShardView,
     objects: &[String],
-    own: &[String],
+    own: &BTreeSet<String>,
 ) -> Result<(UnaccountedObjects, Option<ClusterCommand>), JobError> {
     let (context, directory) = (worker.context(), worker.storage.writable_directory()?);
-    let is_erasing = context.state.deletes().active().is_ok_and(|it| !it.erasing.is_empty() || !it.purging.is_empty());
-    let facts = SweepFacts {
-        offsets: view.first..view.end,
-        replaced_below: is_erasing.then(|| first_local(&tier_of(view), view.first)),
-        ..sweep_facts(context, directory).map_err(JobError::failed)?
-    };
+    let facts = SweepFacts { end: Some(view.end), ..sweep_facts(context, directory).map_err(JobError::failed)? };
     let cluster = context.state.cluster().current();
     let name = UnaccountedObjects::name(directory, view.shard);
     let recorded = UnaccountedObjects::of(cluster.catalogue(), directory, view.shard).map_err(JobError::failed)?;
-    let waits = recorded.observe(objects, own, &facts);
+    let waits =
+        recorded.observe(objects, &tier_of(view).iter().map(TierEntry::dir).chain(own.clone()).collect(), &facts);
     let record = (waits != recorded).then(|| cluster.catalogue().put(&name, &waits));
     Ok((waits, record))
 }

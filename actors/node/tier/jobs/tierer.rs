@@ -178,7 +178,8 @@ impl Tierer {
         let not_owned = self.ownership.as_ref().and_then(|(_, error)| error.as_ref());
         let error =
             not_owned.or(led.upload_error.as_ref()).or(led.description_error.as_ref()).or(led.sweep_error.as_ref());
-        worker.storage.progress.lock().tiers.entry(shard).or_default().error = error.cloned();
+        let of_original = led.sweeper.has_original.then(|| Ownership::of_tier(context).foreign_bundles().to_string());
+        worker.storage.progress.lock().tiers.entry(shard).or_default().error = error.cloned().or(of_original);
         has_tiered
     }
 }
