@@ -22,7 +22,7 @@ pub struct UnaccountedObjects {
     since: BTreeMap<String, i64>,
     /// Whether another cluster seems to upload here. Until an adoption, even an erasure then removes only this node's uploads.
     pub has_original: bool,
-    /// The last offset in the bundles of an older build that this cluster has ever listed. An original uploads only later ones.
+    /// The last offset in the bundles of an older build that this cluster has ever listed. An original's new ones follow it.
     inherited_through: Option<Offset>,
 }
 
@@ -37,6 +37,8 @@ pub struct SweepFacts {
     pub has_original: bool,
     /// The shard's end, if it is known.
     pub end: Option<Offset>,
+    /// The last offset of each listed bundle that lacks objects, as it does once an original has rewritten it.
+    pub incomplete: Vec<Offset>,
     pub now: i64,
 }
 
@@ -74,7 +76,9 @@ impl UnaccountedObjects {
             inherited.filter_map(|dir| TierEntry::last_offset_of(dir)).max().max(self.inherited_through);
         let is_foreign = |object: &String| {
             let last = TierEntry::last_offset_of(object);
-            facts.end.is_some() && last >= facts.end || is_untagged(object) && last > inherited_through
+            let is_rewritten = last.is_some_and(|last| facts.incomplete.contains(&last));
+            facts.end.is_some() && last >= facts.end
+                || is_untagged(object) && (last > inherited_through || is_rewritten)
         };
         // The index is uploaded last.
         let mut whole = objects.iter().filter(|object| object.ends_with("/index-0"));
@@ -117,8 +121,13 @@ mod tests {
 
     #[test]
     fn only_a_whole_bundle_of_another_cluster_shows_an_original_whose_objects_stay_until_an_adoption() {
-        let facts =
-            SweepFacts { cluster: "logs".to_owned(), may_have_original: true, end: Some(Offset(30)), ..at(0, 0) };
+        let facts = SweepFacts {
+            cluster: "logs".to_owned(),
+            may_have_original: true,
+            end: Some(Offset(30)),
+            incomplete: vec![Offset(9)],
+            ..at(0, 0)
+        };
         let object = |last, cluster, file| format!("0-{last}-1-{:016x}{file}", TierEntry::tagged_nonce(cluster, 7));
         let known = UnaccountedObjects::default().observe(&[], &[object(19, "other", "")].into(), &facts);
         let wait =
@@ -126,6 +135,7 @@ mod tests {
         let noticed = SweepFacts { has_original: true, ..facts.clone() };
         let adopted = SweepFacts { may_have_original: false, ..noticed.clone() };
         for (object, expected) in [
+            (object(9, "other", "/index-0"), None),
             (object(19, "other", "/index-0"), Some(100)),
             (object(29, "other", "/index-0"), None),
             (object(29, "other", "/0-29.blocks"), Some(100)),

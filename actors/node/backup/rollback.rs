@@ -7,12 +7,12 @@ use std::future::ready;
 use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_core::backup::wire::ExtendedRequest;
-use millpond_core::cluster::{NotOwned, UnaccountedObjects};
+use millpond_core::cluster::{NotOwned, SweepFacts, UnaccountedObjects};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::entry::TierEntry;
 use millpond_core::id::{NodeId, ShardId, Term};
 use millpond_core::limits;
-use millpond_core::storage::tier::audit;
+use millpond_core::storage::tier::{TierAudit, audit};
 use tokio::time::timeout;
 
 use super::locations::{self, BackupLocation};
@@ -69,14 +69,14 @@ pub(crate) async fn check(context: &NodeContext, needs_proof: bool) -> Outcome {
         checks.push(Box::pin(check_backups(context, url, needs_proof)));
     }
     try_join_all(checks).await?;
-    if has_original(context).await? {
+    if has_original(context, false).await? {
         return Err(Ownership::of_tier(context).foreign_bundles().into());
     }
     Ok(())
 }
 
 /// Returns true if any shard's directory has a bundle of an original that writes no markers.
-pub(crate) async fn has_original(context: &NodeContext) -> Result<bool, RollbackSign> {
+pub(crate) async fn has_original(context: &NodeContext, is_adopting: bool) -> Result<bool, RollbackSign> {
     let is_used = context.tier.recorded_url().is_some() && context.tier.ignored_url().is_none();
     let Some(directory) = context.tier.directory().filter(|_| is_used) else { return Ok(false) };
     let facts = &sweep_facts(context, directory.id).map_err(CatalogueError::from)?;
@@ -88,15 +88,17 @@ pub(crate) async fn has_original(context: &NodeContext) -> Result<bool, Rollback
         peer::shard_tier(context, shard).await.map(|own| own.bundles).map_err(RollbackSign::Shard)
     };
     let all: Vec<_> = stream::iter(shards()).map(listed).buffered(limits::SHARDS as usize).try_concat().await?;
-    // No original needs the bundles that this cluster has uploaded itself.
-    if all.iter().all(|entry| TierEntry::is_tagged(&facts.cluster, &entry.dir())) {
+    // An erasure rewrites only listed bundles, and no original needs those that this cluster has uploaded.
+    if !is_adopting && all.iter().all(|entry| TierEntry::is_tagged(&facts.cluster, &entry.dir())) {
         return Ok(false);
     }
     let shows_original = |shard| async move {
         let names = context.tier.list(shard).await.map_err(OwnershipError::from)?;
         let own = listed(shard).await?;
         let known = UnaccountedObjects::of(context.state.cluster().current().catalogue(), directory.id, shard);
-        let orphans = audit(&own, Term(u64::MAX), names).orphans;
+        let TierAudit { orphans, incomplete } = audit(&own, Term(u64::MAX), names);
+        let incomplete = incomplete.iter().map(|(entry, _)| entry.bundle.span.to).collect();
+        let facts = &SweepFacts { incomplete, ..facts.clone() };
         Ok(known
             .map_err(CatalogueError::from)?
             .observe(&orphans, &own.iter().map(TierEntry::dir).collect(), facts)

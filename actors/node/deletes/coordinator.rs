@@ -122,7 +122,7 @@ impl Coordinator {
     /// Soon after a failure, this only repeats the error.
     async fn check_rollback(&mut self, worker: &Worker) -> Result<(), String> {
         if self.rollback.as_ref().is_none_or(|(at, _)| at.elapsed() >= limits::BACKUP_DELETES_RETRY) {
-            // A rollback begins with a start. Later on, an outage of a store must not delay an erasure.
+            // A rollback begins with a start. Later on, an outage of a store is no sign of one.
             let grace = worker.context().config().cluster.deletes.grace.0;
             let needs_proof = self.started.is_some_and(|started| started.elapsed() < grace);
             let sign = rollback::check(worker.context(), needs_proof).await.err();

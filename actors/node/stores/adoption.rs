@@ -148,7 +148,7 @@ impl StorageHandle {
         }
         let mut other: Option<ClusterDescription> = unless_damaged(other)?;
         let undescribed = match checked {
-            _ if rollback::has_original(&self.context).await.map_err(|why| Unavailable(why.to_string()))? => {
+            _ if rollback::has_original(&self.context, true).await.map_err(|why| Unavailable(why.to_string()))? => {
                 Undescribed::Any
             }
             Err(OwnershipError::NotOwned { why: NotOwned::UsedByCopy | NotOwned::UsedAfterUpgrade, .. }) => {

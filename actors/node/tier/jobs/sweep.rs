@@ -263,7 +263,7 @@ impl Sweeper {
         let held_until = Self::hold(worker, &view, &audit.orphans, is_purging);
         let is_own = |name: &String| own.contains(dir_of(name));
         let (mut due, mut kept): (Vec<_>, Vec<_>) = audit.orphans.into_iter().partition(is_own);
-        let (waits, record) = observe(worker, &view, &kept, &own)?;
+        let (waits, record) = observe(worker, &view, &kept, &own, &audit.incomplete)?;
         // A new leader does not know which orphans the last one has held.
         if is_purging {
             due.append(&mut kept);
@@ -338,9 +338,12 @@ fn observe(
     view: &ShardView,
     objects: &[String],
     own: &BTreeSet<String>,
+    incomplete: &[(TierEntry, u64)],
 ) -> Result<(UnaccountedObjects, Option<ClusterCommand>), JobError> {
     let (context, directory) = (worker.context(), worker.storage.writable_directory()?);
-    let facts = SweepFacts { end: Some(view.end), ..sweep_facts(context, directory).map_err(JobError::failed)? };
+    let incomplete = incomplete.iter().map(|(entry, _)| entry.bundle.span.to).collect();
+    let facts =
+        SweepFacts { end: Some(view.end), incomplete, ..sweep_facts(context, directory).map_err(JobError::failed)? };
     let cluster = context.state.cluster().current();
     let name = UnaccountedObjects::name(directory, view.shard);
     let recorded = UnaccountedObjects::of(cluster.catalogue(), directory, view.shard).map_err(JobError::failed)?;
