@@ -287,6 +287,7 @@ fn a_match_rule_that_stores_its_offsets_early_is_detected() {
 }
 
 /// Few seeds keep a shard unreadable for a whole evaluation while the metadata group has a leader.
+/// The plan exhausts the restart budgets of one shard's replicas, so it does not depend on timing.
 #[test]
 fn a_rule_that_counts_an_unread_shard_as_zero_is_detected() {
     assert_plan_detects("unread-shard-counts-as-zero");
