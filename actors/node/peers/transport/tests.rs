@@ -327,10 +327,13 @@ impl NodeProcess {
 /// Only ends a test that hangs. `bench failover` judges how long a node takes to reconnect.
 const WAIT: Duration = Duration::from_secs(60);
 
-/// Returns loopback addresses with currently unused ports.
+/// Returns unused loopback addresses. The process id is in the host, and the ports are below those that the kernel assigns, so nothing
+/// takes an address while its node is down. A probe would stay bound in a child that another test is just starting.
 fn addresses(count: usize) -> Vec<String> {
-    let listeners: Vec<_> = (0..count).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
+    static NEXT_PORT: AtomicU64 = AtomicU64::new(11_000);
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    let next = || format!("127.{}.{middle}.{low}:{}", high + 64, NEXT_PORT.fetch_add(1, Ordering::Relaxed));
+    std::iter::repeat_with(next).take(count).collect()
 }
 
 fn start(node: u64, boot: u64, addresses: &[String]) -> NodeProcess {
