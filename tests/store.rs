@@ -111,3 +111,12 @@ async fn a_store_whose_listings_are_slow_can_be_written_and_listed() {
     store.put(NAME, data()).await.unwrap();
     assert_eq!(store.requests() - before, 1, "the key ring was listed again");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_listing_of_the_tier_has_the_configured_timeout_and_its_error_names_the_setting() {
+    let mut bucket = TestBucket::start().await;
+    bucket.set_mode(ProxyMode::SlowListings).await;
+    let variables = [bucket.variables(), vec![("AWS_TIMEOUT".to_owned(), "2s".to_owned())]].concat();
+    let error = open(&bucket.url(), &variables, None).list("shard").await.unwrap_err();
+    assert!(error.to_string().contains("AWS_TIMEOUT"), "{error}");
+}

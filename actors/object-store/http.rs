@@ -45,24 +45,32 @@ pub(crate) struct CountingConnector {
 impl HttpConnector for CountingConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let connect = |options: ClientOptions| ReqwestConnector::default().connect(&options);
-        let (client, tier_writes) = match self.profile {
+        let (general, tier) = match self.profile {
             Profile::Backup => (connect(options.clone())?, None),
             Profile::Tier => {
                 let options = options.clone().with_connect_timeout(limits::TIER_CONNECT_TIMEOUT);
                 let reads = connect(options.clone().with_read_timeout(limits::TIER_READ_TIMEOUT))?;
-                (reads, Some(connect(options.with_timeout(limits::TIER_WRITE_TIME_MAX))?))
+                let writes = connect(options.clone().with_timeout(limits::TIER_WRITE_TIME_MAX))?;
+                (connect(options)?, Some(TierClients { reads, writes }))
             }
         };
-        Ok(HttpClient::new(CountingClient { client, tier_writes, requests: self.requests.clone() }))
+        Ok(HttpClient::new(CountingClient { general, tier, requests: self.requests.clone() }))
     }
 }
 
 #[derive(Debug)]
 struct CountingClient {
-    client: HttpClient,
-    /// A client without the short read timeout, which would also run while a large request body is being sent or a listing is made.
-    tier_writes: Option<HttpClient>,
+    /// For backups and all listings. It has the timeout of the store's settings.
+    general: HttpClient,
+    tier: Option<TierClients>,
     requests: Arc<AtomicU64>,
+}
+
+#[derive(Debug)]
+struct TierClients {
+    reads: HttpClient,
+    /// Lacks the short read timeout, which would also run while a large request body is being sent.
+    writes: HttpClient,
 }
 
 #[async_trait::async_trait]
@@ -71,8 +79,8 @@ impl HttpService for CountingClient {
         self.requests.fetch_add(1, Ordering::Relaxed);
         let mut parameters = request.uri().query().unwrap_or_default().split('&');
         let is_listing = parameters.any(|parameter| ["list-type=2", "comp=list"].contains(&parameter));
-        let Some(writes) = self.tier_writes.as_ref().filter(|_| is_listing || !request.method().is_safe()) else {
-            return self.client.execute(request).await.map_err(|error| {
+        let Some(TierClients { reads, writes }) = self.tier.as_ref().filter(|_| !is_listing) else {
+            return self.general.execute(request).await.map_err(|error| {
                 if !is_listing || error.kind() != HttpErrorKind::Timeout {
                     return error;
                 }
@@ -80,8 +88,10 @@ impl HttpService for CountingClient {
                 HttpError::new(HttpErrorKind::Timeout, io::Error::other(why))
             });
         };
-        let patience = if is_listing { limits::TIER_LIST_TIMEOUT } else { limits::TIER_WRITE_TIMEOUT };
-        let limit = patience + transfer_time(request.body().content_length() as u64);
+        if request.method().is_safe() {
+            return reads.execute(request).await;
+        }
+        let limit = limits::TIER_WRITE_TIMEOUT + transfer_time(request.body().content_length() as u64);
         tokio::time::timeout(limit, writes.execute(request)).await.unwrap_or_else(|_| {
             Err(HttpError::new(HttpErrorKind::Timeout, io::Error::other(format!("no response within {limit:?}"))))
         })

@@ -19,8 +19,6 @@ pub(crate) const TIER_BACKOFF: (Duration, Duration) = (Duration::from_millis(50)
 pub(crate) const TIER_CONNECT_TIMEOUT: Duration = Duration::from_millis(1_300);
 /// The longest silence of the tier during a read.
 pub(crate) const TIER_READ_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time for one page of a listing of the tier. Servers take much longer for that than for a read.
-pub(crate) const TIER_LIST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time after which a read checks whether a slow listing is in fact an outage.
 pub(crate) const TIER_LIST_PROBE_AFTER: Duration = Duration::from_millis(500);
 /// The time for a write to the tier, in addition to the time for its bytes.

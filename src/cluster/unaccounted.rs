@@ -22,8 +22,8 @@ pub struct UnaccountedObjects {
     since: BTreeMap<String, i64>,
     /// Whether another cluster seems to upload here. Until an adoption, even an erasure then removes only this node's uploads.
     pub has_original: bool,
-    /// The last offset in the bundles of an older build that this cluster has ever listed. An original's new ones follow it.
-    inherited_through: Option<Offset>,
+    /// The end of the records that an older build has tiered or dropped for this cluster. An original's new bundles reach beyond it.
+    inherited_end: Option<Offset>,
 }
 
 /// What a sweep knows besides the names of the objects.
@@ -35,6 +35,8 @@ pub struct SweepFacts {
     pub may_have_original: bool,
     /// Whether any shard has recorded that it has.
     pub has_original: bool,
+    /// The shard's first offset.
+    pub first: Offset,
     /// The shard's end, if it is known.
     pub end: Option<Offset>,
     /// The last offset of each listed bundle that lacks objects, as it does once an original has rewritten it.
@@ -72,13 +74,13 @@ impl UnaccountedObjects {
         let SweepFacts { epoch, now, .. } = *facts;
         let is_untagged = |name: &str| !TierEntry::is_tagged(&facts.cluster, name);
         let inherited = own.iter().filter(|dir| facts.may_have_original && is_untagged(dir));
-        let inherited_through =
-            inherited.filter_map(|dir| TierEntry::last_offset_of(dir)).max().max(self.inherited_through);
+        let ends = inherited.filter_map(|dir| Some(Offset(TierEntry::last_offset_of(dir)?.0.saturating_add(1))));
+        // Only the first look counts what is dropped, because a copy's own retention may drop more.
+        let inherited_end = ends.max().max(self.inherited_end.or(facts.may_have_original.then_some(facts.first)));
         let is_foreign = |object: &String| {
             let last = TierEntry::last_offset_of(object);
             let is_rewritten = last.is_some_and(|last| facts.incomplete.contains(&last));
-            facts.end.is_some() && last >= facts.end
-                || is_untagged(object) && (last > inherited_through || is_rewritten)
+            facts.end.is_some() && last >= facts.end || is_untagged(object) && (last >= inherited_end || is_rewritten)
         };
         // The index is uploaded last.
         let mut whole = objects.iter().filter(|object| object.ends_with("/index-0"));
@@ -87,7 +89,7 @@ impl UnaccountedObjects {
         let names: BTreeSet<_> = objects.iter().filter(|_| !has_original).map(|object| wait_name(object)).collect();
         let since: BTreeMap<_, _> =
             names.into_iter().take(TIER_UNACCOUNTED_MAX).map(|name| (name.to_owned(), start(name))).collect();
-        Self { epoch: if since.is_empty() { self.epoch } else { epoch }, since, has_original, inherited_through }
+        Self { epoch: if since.is_empty() { self.epoch } else { epoch }, since, has_original, inherited_end }
     }
 
     /// Returns for how long an object must still stay, or `None` if its wait has not begun.
@@ -117,6 +119,15 @@ mod tests {
         assert_eq!([0, 1].map(|at| left(&later, &objects[at], 110)), [Some(0), Some(60)]);
         assert_eq!(left(&later.observe(&objects, &[].into(), &at(110, 7)), &objects[0], 110), Some(100));
         assert_eq!(later.observe(&[], &[].into(), &at(110, 7)), UnaccountedObjects::default());
+    }
+
+    #[test]
+    fn a_bundle_whose_removal_the_upgrade_interrupted_shows_no_original_unlike_one_that_a_copy_dropped() {
+        let facts = |first| SweepFacts { may_have_original: true, first: Offset(first), ..at(0, 0) };
+        let leftover = [format!("0-9-1-{:016x}/index-0", TierEntry::tagged_nonce("other", 7))];
+        assert!(!UnaccountedObjects::default().observe(&leftover, &[].into(), &facts(10)).has_original);
+        let copy = UnaccountedObjects::default().observe(&[], &[].into(), &facts(0));
+        assert!(copy.observe(&leftover, &[].into(), &facts(10)).has_original);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::future::ready;
 
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::{BoxFuture, TryFutureExt as _, try_join_all};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_core::backup::wire::ExtendedRequest;
 use millpond_core::cluster::{NotOwned, SweepFacts, UnaccountedObjects};
@@ -84,10 +84,13 @@ pub(crate) async fn has_original(context: &NodeContext, is_adopting: bool) -> Re
         return Ok(facts.has_original);
     }
     let shards = || (0..context.state.shards().count()).map(ShardId);
-    let listed = |shard| async move {
-        peer::shard_tier(context, shard).await.map(|own| own.bundles).map_err(RollbackSign::Shard)
-    };
-    let all: Vec<_> = stream::iter(shards()).map(listed).buffered(limits::SHARDS as usize).try_concat().await?;
+    let listed = |shard| peer::shard_tier(context, shard).map_err(RollbackSign::Shard);
+    let all: Vec<_> = stream::iter(shards())
+        .map(listed)
+        .buffered(limits::SHARDS as usize)
+        .map_ok(|own| own.bundles)
+        .try_concat()
+        .await?;
     // An erasure rewrites only listed bundles, and no original needs those that this cluster has uploaded.
     if !is_adopting && all.iter().all(|entry| TierEntry::is_tagged(&facts.cluster, &entry.dir())) {
         return Ok(false);
@@ -96,12 +99,12 @@ pub(crate) async fn has_original(context: &NodeContext, is_adopting: bool) -> Re
         let names = context.tier.list(shard).await.map_err(OwnershipError::from)?;
         let own = listed(shard).await?;
         let known = UnaccountedObjects::of(context.state.cluster().current().catalogue(), directory.id, shard);
-        let TierAudit { orphans, incomplete } = audit(&own, Term(u64::MAX), names);
+        let TierAudit { orphans, incomplete } = audit(&own.bundles, Term(u64::MAX), names);
         let incomplete = incomplete.iter().map(|(entry, _)| entry.bundle.span.to).collect();
-        let facts = &SweepFacts { incomplete, ..facts.clone() };
+        let facts = &SweepFacts { first: own.first, incomplete, ..facts.clone() };
         Ok(known
             .map_err(CatalogueError::from)?
-            .observe(&orphans, &own.iter().map(TierEntry::dir).collect(), facts)
+            .observe(&orphans, &own.bundles.iter().map(TierEntry::dir).collect(), facts)
             .has_original)
     };
     stream::iter(shards()).map(shows_original).buffered(limits::SHARDS as usize).try_any(ready).await

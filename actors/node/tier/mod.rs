@@ -32,6 +32,8 @@ use crate::runtime::env::Env;
 use crate::runtime::env::store::{ObjectStore, StoreError, StoreErrorKind, StoreFuture};
 use crate::runtime::metrics::Metrics;
 
+const LIST: &str = "list";
+
 /// The tier, as one node uses it. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Tier(Arc<Shared>, Option<ClusterId>);
@@ -167,7 +169,7 @@ impl Tier {
             let (store, name) = self.locate(name).await?;
             send(&*store, name).await
         };
-        let outcome = self.in_time(sent).await;
+        let outcome = if kind == LIST { self.listed_in_time(sent).await } else { self.in_time(sent).await };
         self.0.metrics.requested(kind, outcome.is_ok());
         outcome
     }
@@ -179,7 +181,23 @@ impl Tier {
         outcome.inspect_err(|error| self.note_failure(error))
     }
 
-    pub fn no_response(&self, within: std::time::Duration) -> StoreError {
+    /// Like [`Tier::in_time`], for a listing.
+    pub async fn listed_in_time<T>(&self, sent: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
+        self.unless_hung(sent).await?.inspect_err(|error| self.note_failure(error))
+    }
+
+    /// Waits for work that lists the store. Listings may be long and slow, so the deadline is only for a store without timeouts.
+    pub async fn unless_hung<T>(&self, work: impl Future<Output = T>) -> Result<T, StoreError> {
+        let mut work = std::pin::pin!(work);
+        let has_timeouts = || locked(&self.0.store).as_ref().is_some_and(|(_, store)| store.has_timeouts());
+        match timeout(limits::TIER_REQUEST_DEADLINE, &mut work).await {
+            Ok(outcome) => Ok(outcome),
+            Err(_) if has_timeouts() => Ok(work.await),
+            Err(_) => Err(self.no_response(limits::TIER_REQUEST_DEADLINE)),
+        }
+    }
+
+    fn no_response(&self, within: std::time::Duration) -> StoreError {
         unavailable(format!("{} did not respond within {} s", self.url().unwrap_or_default(), within.as_secs()))
     }
 
@@ -215,20 +233,19 @@ impl Tier {
 
     /// Returns the names of a shard's objects, within its directory.
     pub async fn list(&self, shard: ShardId) -> Result<Vec<String>, StoreError> {
-        self.request("list", &shard_prefix(shard), |store, dir| store.list(dir)).await
+        self.request(LIST, &shard_prefix(shard), |store, dir| store.list(dir)).await
     }
 
     /// Like [`Tier::list`], but only for the objects of one upload.
     pub async fn list_upload(&self, shard: ShardId, entry: &TierEntry) -> Result<Vec<String>, StoreError> {
         let dir = entry.dir();
-        let names =
-            self.request("list", &format!("{}/{dir}", shard_prefix(shard)), |store, dir| store.list(dir)).await?;
+        let names = self.request(LIST, &format!("{}/{dir}", shard_prefix(shard)), |store, dir| store.list(dir)).await?;
         Ok(names.iter().map(|name| format!("{dir}/{name}")).collect())
     }
 
     /// Returns true if a directory of a shard has any object.
     pub async fn has_any(&self, shard: ShardId, dir: &str) -> Result<bool, StoreError> {
-        self.request("list", &format!("{}/{dir}", shard_prefix(shard)), |store, dir| store.has_any(dir)).await
+        self.request(LIST, &format!("{}/{dir}", shard_prefix(shard)), |store, dir| store.has_any(dir)).await
     }
 
     /// Deletes an object that [`Tier::list`] returned.

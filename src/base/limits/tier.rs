@@ -35,7 +35,7 @@ pub const TIER_READS_MAX: usize = 32;
 pub const TIER_HEDGE_AFTER: Duration = Duration::from_millis(1_500);
 /// A read fails once it has waited this long while no other read of the node succeeded.
 pub const TIER_SILENCE_MAX: Duration = Duration::from_secs(4);
-/// The timeout of any request to the tier. A segment of 64 MiB needs 5 Mbit/s.
+/// The timeout of any request to the tier, except a bucket's listing. A segment of 64 MiB needs 5 Mbit/s.
 pub const TIER_REQUEST_DEADLINE: Duration = Duration::from_secs(120);
 /// After a read has failed, further reads fail at once for this long, so that a query does not wait once for each of its reads.
 pub const TIER_FAIL_FAST_FOR: Duration = Duration::from_secs(1);

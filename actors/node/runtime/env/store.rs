@@ -37,6 +37,11 @@ pub trait ObjectStore: Send + Sync + fmt::Debug {
     /// Returns true if there is an object below a directory, without listing all of them.
     fn has_any(&self, dir: String) -> StoreFuture<bool>;
 
+    /// Returns true if each page of a listing has a timeout of its own, as in a bucket.
+    fn has_timeouts(&self) -> bool {
+        false
+    }
+
     /// See [`Store::check_keys`].
     fn check_keys(&self) -> StoreFuture<Vec<MasterKeyName>> {
         Box::pin(async { Ok(Vec::new()) })

@@ -111,6 +111,10 @@ impl ObjectStore for SystemStore {
         self.threads.run(ObjectStore::has_any(&self.store, dir))
     }
 
+    fn has_timeouts(&self) -> bool {
+        !self.store.url().starts_with("file:")
+    }
+
     fn check_keys(&self) -> StoreFuture<Vec<MasterKeyName>> {
         self.threads.run(ObjectStore::check_keys(&self.store))
     }

@@ -15,7 +15,7 @@ use millpond_core::query::ShardView;
 use millpond_core::recovery::description::ShardDescription;
 use millpond_core::storage::segment_list::ListEntry;
 use millpond_core::storage::tier;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::describer::Destination;
 use crate::backup::locations::check_name;
@@ -66,8 +66,7 @@ impl StorageHandle {
             }
             Ok(())
         };
-        let deadline = limits::TIER_REQUEST_DEADLINE;
-        timeout(deadline, attempt).await.map_err(|_| tier.no_response(deadline))?.map_err(|error| match error {
+        tier.unless_hung(attempt).await?.map_err(|error| match error {
             OwnershipError::Store(error) => {
                 tier.note_failure(&error);
                 JobError::Store(error)
@@ -342,8 +341,12 @@ fn observe(
 ) -> Result<(UnaccountedObjects, Option<ClusterCommand>), JobError> {
     let (context, directory) = (worker.context(), worker.storage.writable_directory()?);
     let incomplete = incomplete.iter().map(|(entry, _)| entry.bundle.span.to).collect();
-    let facts =
-        SweepFacts { end: Some(view.end), incomplete, ..sweep_facts(context, directory).map_err(JobError::failed)? };
+    let facts = SweepFacts {
+        first: view.first,
+        end: Some(view.end),
+        incomplete,
+        ..sweep_facts(context, directory).map_err(JobError::failed)?
+    };
     let cluster = context.state.cluster().current();
     let name = UnaccountedObjects::name(directory, view.shard);
     let recorded = UnaccountedObjects::of(cluster.catalogue(), directory, view.shard).map_err(JobError::failed)?;
