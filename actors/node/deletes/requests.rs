@@ -3,12 +3,11 @@
 //! The request goes into the catalogue, from which every scan takes what to hide. A fence in each shard's Raft log then makes every
 //! linearizable read wait until its node knows the request. The response follows both, so no later query returns the records.
 
-use std::future::ready;
 use std::sync::Arc;
 
 use futures_util::future::join;
 use millpond_core::backup::SavedDelete;
-use millpond_core::cluster::{ClusterCommand, ClusterCommandError, ClusterState, Recovery, StorageReports};
+use millpond_core::cluster::{ClusterCommand, ClusterCommandError, ClusterState, StorageReports};
 use millpond_core::deletion::{DeleteRequest, DeleteSelection, DeleteStage, OriginalEnds};
 use millpond_core::id::{ClusterVersion, RaftIndex};
 use millpond_core::limits;
@@ -22,7 +21,7 @@ use crate::backup::deletes::DeleteSaver;
 use crate::context::state::LEADER_POLL;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::fence_all;
-use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
+use crate::metadata::catalogue::change_catalogue;
 
 /// What a client asks to delete. The caller has authorized it.
 #[derive(Clone, Debug)]
@@ -99,7 +98,7 @@ impl StorageHandle {
 
     /// Takes over a request from a store, with a new grace period.
     pub(crate) async fn inherit_delete(&self, saved: SavedDelete) -> Result<(), DeleteError> {
-        let SavedDelete { id, request, cluster: origin, .. } = saved;
+        let SavedDelete { id, request, .. } = saved;
         let Some(mut selection) = request.selection().cloned() else { return Ok(()) };
         Deletion::of_request(&request, &selection)?;
         // After a rollback, new records take offsets that the request covers.
@@ -113,17 +112,7 @@ impl StorageHandle {
         let (erase_at, deadline) = self.times_from(self.now());
         let (renewed, stage) = (Some(self.now()), DeleteStage::Hidden(selection));
         let request = DeleteRequest { erase_at, renewed, deadline, stage, ..request };
-        self.add(&id, &request).await?;
-        // A cancellation must then reach the predecessor's copies of the request too.
-        let record = |cluster: Arc<ClusterState>| {
-            let recoveries = cluster.catalogue().all::<Recovery>().map_err(CatalogueError::from);
-            ready(recoveries.map(|all| {
-                let mut recovery = all.into_iter().find(|it| it.value.predecessor.0 == origin)?;
-                recovery.value.deletes.insert(id.clone()).then(|| recovery.replace(&recovery.value))
-            }))
-        };
-        let recorded = update_catalogue(&self.context, self.current_cluster().await?, record).await;
-        recorded.map(drop).map_err(|error| DeleteError::Unavailable(error.to_string()))
+        self.add(&id, &request).await
     }
 
     /// Returns the end of the grace period and the deadline.

@@ -90,12 +90,14 @@ enum Undescribed {
 }
 
 /// What the admin has to know after an adoption.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct Adoption {
     /// Summaries of the requests that ever got a new grace period.
     renewed_deletes: Vec<String>,
     /// Summaries of the requests that were to be applied, but whose queries no store has.
     unapplied_deletes: Vec<String>,
+    /// The backup stores whose delete requests could not be read.
+    unread_stores: Vec<String>,
     /// The id of the cluster's newest backup in the store.
     newest_backup: Option<String>,
 }
@@ -109,12 +111,11 @@ impl StorageHandle {
         if !hidden.is_empty() && rollback::check(&self.context, true).await.is_err() {
             self.renew_grace(&hidden).await?;
         }
-        let mut unapplied_deletes = Vec::new();
+        let mut adoption = Adoption::default();
         let is_own = self.context.tier.directory_url().is_some_and(|own| url.is(&own));
         let newest_backup = match FormerTier::get(cluster.catalogue(), url.as_str())?.filter(|_| !is_own) {
             _ if self.is_tier(url) => {
-                unapplied_deletes =
-                    self.adopt_tier(&cluster, request).await?.iter().map(SavedDelete::summary).collect();
+                adoption = self.adopt_tier(&cluster, request).await?;
                 // Backups may have been made to the same URL.
                 let has_backups = locations::known_urls(&cluster)?.iter().any(|known| url.is(known.as_str()));
                 if has_backups { self.adopt_backups(&cluster, url, request).await } else { Ok(None) }
@@ -126,11 +127,10 @@ impl StorageHandle {
         let renewed =
             hidden_deletes(&*self.current_cluster().await?)?.into_iter().filter(|own| own.value.renewed.is_some());
         let renewed_deletes = renewed.filter_map(|own| Some(SavedDelete::new(cluster.id()?, own).summary())).collect();
-        Ok(Adoption { renewed_deletes, unapplied_deletes, newest_backup })
+        Ok(Adoption { renewed_deletes, newest_backup, ..adoption })
     }
 
-    /// Returns the requests that could not be applied.
-    async fn adopt_tier(&self, cluster: &ClusterState, request: &AdoptRequest) -> Outcome<Vec<SavedDelete>> {
+    async fn adopt_tier(&self, cluster: &ClusterState, request: &AdoptRequest) -> Outcome<Adoption> {
         let (store, directory) = (self.context.tier.store().await?, self.directory()?);
         let is_empty =
             !store.has_any(directory.id.to_string()).await? && !store.has_any(MARKERS_DIR.to_owned()).await?;
@@ -169,10 +169,10 @@ impl StorageHandle {
             )));
         }
         check_loss(unlisted, request)?;
-        let doubtful = if let Some(other) = &mut other {
+        let (doubtful, unread_stores) = if let Some(other) = &mut other {
             self.complete_deletes(cluster, other, request).await?
         } else {
-            Vec::new()
+            Default::default()
         };
         if let Some(attached) = cluster.catalogue().recoveries()?.pop().filter(|_| directory.is_read_only) {
             let undescribed = records_beyond(&*store, directory.id, &attached.ends).await?;
@@ -187,8 +187,9 @@ impl StorageHandle {
         }
         let mut unapplied = Vec::new();
         if let Some(other) = other {
-            unapplied = foreign_deletes(cluster.catalogue(), [other.deletes, doubtful].concat())?;
-            self.take_over(unapplied.clone(), request).await?;
+            let saved = [other.deletes, doubtful].concat();
+            unapplied = foreign_deletes(cluster.catalogue(), saved.clone())?;
+            self.take_over(saved, request).await?;
             unapplied.retain(|saved| {
                 request.later_deletes == Some(LaterDeletes::Apply) && saved.request.selection().is_none()
             });
@@ -205,21 +206,22 @@ impl StorageHandle {
             ownership.adopt(self.now()).await?
         }
         self.set_directory(TierDirectory { is_read_only: false, ..directory }).await?;
-        Ok(unapplied)
+        let unapplied_deletes = unapplied.iter().map(SavedDelete::summary).collect();
+        Ok(Adoption { unapplied_deletes, unread_stores, ..Adoption::default() })
     }
 
     /// Completes a description's requests from the backup stores, which keep a query for as long as a backup has the records.
-    /// After an attachment, returns the doubtful requests in them.
+    /// Returns the doubtful requests in them after an attachment, and the stores that cannot be read.
     async fn complete_deletes(
         &self,
         cluster: &ClusterState,
         other: &mut ClusterDescription,
         request: &AdoptRequest,
-    ) -> Outcome<Vec<SavedDelete>> {
+    ) -> Outcome<(Vec<SavedDelete>, Vec<String>)> {
         let is_attached = self.directory()?.is_read_only;
         let lacks_query = |saved: &SavedDelete| saved.request.selection().is_none();
         if !is_attached && !foreign_deletes(cluster.catalogue(), other.deletes.clone())?.iter().any(lacks_query) {
-            return Ok(Vec::new());
+            return Ok(Default::default());
         }
         let (copies, unread) = locations::deletes_of(&self.context.config(), other).await;
         let needs_all = is_attached && request.later_deletes != Some(LaterDeletes::Ignore) && !request.accept_data_loss;
@@ -235,7 +237,7 @@ impl StorageHandle {
                 *saved = copy;
             }
         }
-        Ok(doubtful)
+        Ok((doubtful, unread))
     }
 
     /// Counts the records in the bundles that this cluster neither lists nor has dropped. A listing stands in for a lost description,
@@ -380,7 +382,7 @@ impl StorageHandle {
 
     /// Applies a store's delete requests that this cluster does not know, or returns them if they are to be ignored.
     async fn take_over(&self, saved: Vec<SavedDelete>, request: &AdoptRequest) -> Outcome<Vec<SavedDelete>> {
-        let foreign = foreign_deletes(self.current_cluster().await?.catalogue(), saved)?;
+        let foreign = foreign_deletes(self.current_cluster().await?.catalogue(), saved.clone())?;
         match request.later_deletes {
             None if !foreign.is_empty() => Err(Refused(format!(
                 "the store has delete requests that this cluster does not know. If they are meant for its records, as after a rollback, \
@@ -393,8 +395,23 @@ impl StorageHandle {
                 for saved in foreign {
                     self.inherit_delete(saved).await?;
                 }
-                Ok(Vec::new())
+                self.record_inherited(&saved).await.map(|()| Vec::new())
             }
         }
+    }
+
+    /// Makes a cancellation reach a predecessor's copies of the `saved` requests, also of those that an interrupted adoption took over.
+    async fn record_inherited(&self, saved: &[SavedDelete]) -> Outcome {
+        let cluster = self.current_cluster().await?;
+        let hidden: BTreeSet<String> = hidden_deletes(&cluster)?.into_iter().map(|own| own.name).collect();
+        for recovery in cluster.catalogue().all::<Recovery>()? {
+            let mut new = recovery.value.clone();
+            let inherited = saved.iter().filter(|it| it.cluster == new.predecessor.0 && hidden.contains(&it.id));
+            new.deletes.extend(inherited.map(|it| it.id.clone()));
+            if new.deletes != recovery.value.deletes {
+                self.change(recovery.replace(&new)).await?;
+            }
+        }
+        Ok(())
     }
 }

@@ -780,6 +780,19 @@ async fn a_request_that_only_a_backup_store_has_is_taken_over_by_an_attachment_o
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_adoption_names_the_backup_store_that_it_passed_over() {
+    let mut source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    source.wait_until_attachable("40 records").await;
+    fs::rename(source.path("backups"), source.path("away")).unwrap();
+    source.lose_and_attach().await;
+    let [tier, backups] = ["tier", "backups"].map(|name| url(&source.path(name)));
+    let output =
+        source.world.run(&["store", "adopt", &tier, "--accept-data-loss", "--node", &source.world.url(1)]).await;
+    assert!(output.contains(&format!("the delete requests in {backups} could not be read")), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_attachment_revives_no_cancelled_request_and_asks_about_those_of_an_earlier_attachment() {
     let mut source = Source::start(1, "1h").await;
     source.back_up(1, "backups").await;

@@ -24,7 +24,8 @@ pub(crate) enum Command {
     #[command(after_help = r#"Example:
   millpond upgrade finish
 
-Every node must be connected and run the new version."#)]
+Every node must be connected and run the new version. After an upgrade from 0.2.0, this makes the cluster the owner of its tier and
+backup stores. To rehearse it on a copy, first give that copy another cluster name and another `tier.url`."#)]
     Finish(ResultArgs),
 }
 

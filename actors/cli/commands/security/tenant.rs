@@ -58,7 +58,7 @@ pub(crate) struct SetLimitsArgs {
     /// Maximum number of concurrent tails per node
     #[arg(long, value_name = "N")]
     tails: Option<u64>,
-    /// Retention period; older records are hidden from queries and rejected on ingest
+    /// Retention period; older records are hidden from queries and rejected on ingest. None is removed before `retention.free_after` has passed
     #[arg(long, value_name = "DURATION", value_parser = retention_argument)]
     retention: Option<Duration>,
     #[command(flatten)]

@@ -119,6 +119,13 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             if let Some(id) = adopted["newest_backup"].as_str().map(escaped) {
                 say!("the latest backup is {id}; if a copy made it, back up now, and delete the copy's backups")?;
             }
+            for store in
+                adopted["unread_stores"].as_array().into_iter().flatten().filter_map(Value::as_str).map(escaped)
+            {
+                say!(
+                    "the delete requests in {store} could not be read, so deleted records may be visible; adopt it once it is back"
+                )?;
+            }
             let renewed = "has a new grace period; if it was cancelled before, or a copy made it, cancel it";
             let unapplied = "was not applied, because no store that the node can read has its query; repeat it";
             for (field, advice) in [("renewed_deletes", renewed), ("unapplied_deletes", unapplied)] {
