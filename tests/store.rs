@@ -110,6 +110,9 @@ async fn a_store_whose_listings_are_slow_can_be_written_and_listed() {
     let before = store.requests();
     store.put(NAME, data()).await.unwrap();
     assert_eq!(store.requests() - before, 1, "the key ring was listed again");
+    assert!(store.responds().await);
+    bucket.set_mode(ProxyMode::Refuse).await;
+    assert!(!store.responds().await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

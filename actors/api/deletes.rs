@@ -15,6 +15,9 @@ pub struct DeletesReport {
     /// The directories of former tiers, as URLs. They may have deleted records, which no request erases until they are adopted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_tiers: Vec<String>,
+    /// The reason why the tier could not be searched for more of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tier_error: Option<String>,
 }
 
 /// The stage of a delete request.

@@ -63,7 +63,7 @@ pub(crate) struct Fetched {
 #[derive(Debug)]
 pub(crate) struct Backend {
     pub(crate) url: String,
-    location: Location,
+    pub(crate) location: Location,
     profile: Profile,
     requests: Arc<AtomicU64>,
     /// The device and inode of a backup store's directory at its first use. Such a store is opened for one task.
@@ -182,6 +182,10 @@ impl Backend {
         stream::once(listing).try_flatten().boxed()
     }
 
+    pub(crate) async fn outage(&self) -> Option<StoreError> {
+        self.head("probe").await.err().filter(|error| error.kind() == StoreErrorKind::Unavailable)
+    }
+
     /// Waits for a listing only while the tier answers reads, so that a query soon learns of an outage although listings may be slow.
     pub(crate) async fn unless_down<T>(
         &self,
@@ -189,9 +193,9 @@ impl Backend {
     ) -> Result<T, StoreError> {
         let outage = async {
             tokio::time::sleep(limits::TIER_LIST_PROBE_AFTER).await;
-            match self.head("probe").await {
-                Err(error) if error.kind() == StoreErrorKind::Unavailable => Err(error),
-                Ok(_) | Err(_) => std::future::pending().await,
+            match self.outage().await {
+                Some(error) => Err(error),
+                None => std::future::pending().await,
             }
         };
         if self.profile == Profile::Tier {

@@ -103,6 +103,11 @@ impl Store {
         self.backend.head(name).await
     }
 
+    /// Returns true if this is a bucket that answers a read. A hung file system may answer from its cache, so a directory never counts.
+    pub async fn responds(&self) -> bool {
+        self.backend.location.directory.is_none() && self.backend.outage().await.is_none()
+    }
+
     /// Lists the objects below a directory at any depth, sorted by name. The key ring is left out.
     pub async fn list(&self, dir: &str) -> Result<Vec<ListedObject>, StoreError> {
         let mut objects: Vec<ListedObject> = self.list_stream(dir).try_collect().await?;

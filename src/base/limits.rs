@@ -656,14 +656,16 @@ pub const BACKUP_OBJECTS_PER_PASS: usize = MIB;
 pub const RESTORE_REQUEST_RAW_BYTES: usize = BATCH_RAW_BYTES_MAX;
 /// The number of manifests that are read at once to find the backups that hold deleted records.
 pub const BACKUP_MANIFESTS_AT_ONCE: usize = 8;
-/// The timeout for bringing the delete requests in one backup store up to date.
+/// How long a backup store may be silent while its delete requests are read or updated.
 pub const BACKUP_DELETES_DEADLINE: Duration = Duration::from_secs(60);
 /// The pause after a failure to do so.
 pub const BACKUP_DELETES_RETRY: Duration = Duration::from_secs(5);
 /// The interval at which saved requests are checked although none has changed, because an operator may have removed backups.
 pub const BACKUP_DELETES_INTERVAL: Duration = Duration::from_secs(3_600);
-/// The timeout for finding the backups that hold deleted records, for which a client waits.
+/// How long a store may be silent while the backups that hold deleted records are looked for, for which a client waits.
 pub const BACKUP_HOLDERS_DEADLINE: Duration = Duration::from_secs(3);
+/// How long a client waits for the check of a slow store, and a delete request for that of a silent one.
+pub const STORE_CHECK_MAX: Duration = Duration::from_secs(10);
 /// The number of shards that a restore reads concurrently. Each keeps one decompressed segment in memory, of up to twice the larger of
 /// `COMPACTED_BYTES`.
 pub const RESTORE_SHARDS_AT_ONCE: usize = 2;

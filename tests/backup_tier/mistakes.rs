@@ -508,6 +508,8 @@ async fn a_rollback_does_not_run_a_request_that_was_cancelled_meanwhile() {
         })
         .await;
     source.wait_for_request("the request waits for the stores", |request| !request.waiting.is_empty()).await;
+    let status = run_ok(&["delete", "status", &request, "--node", &node], &[]).await;
+    assert!(status.contains("cannot look for former tiers"), "{status}");
     fs::remove_file(&mount).unwrap();
     fs::rename(&share, &mount).unwrap();
     let is_held_back =
@@ -548,7 +550,8 @@ async fn after_a_start_no_request_runs_until_the_writer_of_a_backup_directory_ru
     source.delete_marked().await;
     source.world.kill_all();
     let file = source.world.dir.path().join("cluster.toml");
-    fs::write(&file, fs::read_to_string(&file).unwrap().replace("\"20s\"", "\"1h\"")).unwrap();
+    // The request waits however long the nodes have run.
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("\"20s\"", "\"1s\"")).unwrap();
     source.world.cluster.node(2).start().unwrap();
     source.world.start_node(1).await;
     let is_held_back =

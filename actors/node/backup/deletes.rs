@@ -145,7 +145,7 @@ pub(super) async fn save_here(context: &NodeContext, location: &BackupLocation) 
         }
         Ok(())
     };
-    in_time::<_, String>(save).await
+    in_time::<_, String>(context, location, save).await
 }
 
 /// Also true for a request that was cancelled and is still in the store: a rollback to before the cancellation must show.
@@ -237,13 +237,14 @@ async fn share_inherited(context: &NodeContext) -> Result<(), String> {
         location.check(context, &store).await?;
         saved_inherited(context, &store).await.map(|saved| (saved, store))
     };
-    let stores = join_all(known.iter().cloned().map(|location| in_time(read(location)))).await;
+    let reads: Vec<_> = known.iter().map(|location| in_time(context, location, read(location.clone()))).collect();
+    let stores = join_all(reads).await;
     let finals = stores.iter().flatten().flat_map(|(saved, _)| saved).filter(|saved| saved.is_final);
     let finals: &BTreeMap<_, _> = &finals.map(|saved| (saved.id.clone(), saved.clone())).collect();
-    let complete = |read: Result<(Vec<SavedDelete>, BackupStore), String>| async move {
+    let complete = |(read, location): (Result<(Vec<SavedDelete>, BackupStore), String>, BackupLocation)| async move {
         let (saved, store) = read?;
         let lacking = finals.values().filter(|other| saved.iter().all(|own| own.id != other.id)).cloned().collect();
-        in_time(async {
+        in_time(context, &location, async {
             for needed in partition_needed(&store, lacking).await?.0 {
                 store.save_delete(&needed).await?;
             }
@@ -251,7 +252,7 @@ async fn share_inherited(context: &NodeContext) -> Result<(), String> {
         })
         .await
     };
-    let outcomes = join_all(stores.into_iter().filter(|_| !finals.is_empty()).map(complete)).await;
+    let outcomes = join_all(stores.into_iter().zip(known.clone()).filter(|_| !finals.is_empty()).map(complete)).await;
     // Another node's directory need not be shared.
     let mut outcomes = known.iter().zip(outcomes).filter(|(location, _)| location.other_writer(context).is_none());
     outcomes.try_for_each(|(BackupLocation { url, .. }, outcome)| {
@@ -264,9 +265,14 @@ async fn share_inherited(context: &NodeContext) -> Result<(), String> {
     })
 }
 
-async fn in_time<T, E: ToString>(work: impl Future<Output = Result<T, E>>) -> Result<T, String> {
-    let outcome = timeout(limits::BACKUP_DELETES_DEADLINE, work).await.map_err(|_| "it did not respond")?;
-    outcome.map_err(|error| error.to_string())
+async fn in_time<T, E: ToString>(
+    context: &NodeContext,
+    location: &BackupLocation,
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, String> {
+    let outcome =
+        locations::unless_silent(&context.config(), &location.url, limits::BACKUP_DELETES_DEADLINE, work).await;
+    outcome.ok_or("it did not respond")?.map_err(|error| error.to_string())
 }
 
 /// Removes the ancestors' requests that this cluster has applied, once no backup needs them. Their own clusters may be gone.
@@ -353,7 +359,7 @@ async fn read_all<F: Future<Output = Result<BackupManifest, BackupStoreError>>>(
 /// Returns, for each of these requests that the catalogue has, the backups that may hold its records, as `URL/ID`.
 ///
 /// # Errors
-/// Fails if a store cannot be read within `BACKUP_HOLDERS_DEADLINE`.
+/// Fails if a store cannot be read within `STORE_CHECK_MAX`.
 pub async fn backups_holding(context: &NodeContext, ids: &[String]) -> Result<BTreeMap<String, Vec<String>>, String> {
     let (_, requests) = requests_of(&context.state.cluster().current())?;
     let wanted = requests.into_iter().filter(|request| ids.contains(&request.name));
@@ -411,7 +417,9 @@ pub(super) async fn holders_here(
         }
         Ok::<_, String>(backups)
     };
-    let backups = timeout(limits::BACKUP_HOLDERS_DEADLINE, read).await.map_err(|_| "it did not respond in time")??;
+    let config = context.config();
+    let read = locations::unless_silent(&config, url, limits::BACKUP_HOLDERS_DEADLINE, read);
+    let backups = timeout(limits::STORE_CHECK_MAX, read).await.ok().flatten().ok_or("it did not respond in time")??;
     let holders = |(id, version): &(String, RaftIndex)| {
         let created = known.iter().find(|request| request.name == *id).map_or(0, |request| request.value.created);
         backups.iter().filter(|(_, backup)| backup.may_hold(id, *version, created)).map(|(id, _)| id.clone()).collect()

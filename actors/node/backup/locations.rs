@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use millpond_core::backup::SavedDelete;
@@ -20,6 +21,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::store::{BACKUPS, BackupStore, BackupStoreError};
 use crate::context::NodeContext;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
+use crate::runtime::env::store;
 use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError};
 use crate::tier::descriptions::described;
 
@@ -191,18 +193,34 @@ async fn open_with(config: &Config, url: BackupStoreUrl, may_create: bool) -> Re
     tokio::task::spawn_blocking(move || open(&url, key_file)).await.unwrap_or(Err(failed))
 }
 
+/// See [`store::unless_silent`].
+pub(super) async fn unless_silent<T>(
+    config: &Config,
+    url: &BackupStoreUrl,
+    patience: Duration,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let responds = || async {
+        let Ok(store) = open_with(config, url.clone(), false).await else { return Ok(false) };
+        Ok(store.markers().responds().await)
+    };
+    store::unless_silent(patience, responds, work).await
+}
+
 /// Returns the delete requests that concern a described cluster in its backup stores, and the URLs of those that cannot be read.
 pub(crate) async fn deletes_of(config: &Config, described: &ClusterDescription) -> (Vec<SavedDelete>, Vec<String>) {
     let read = |url: String| async move {
-        let store = open_with(config, url.try_into().ok()?, false).await.ok()?;
-        let saved = store.deletes_concerning(described.cluster).await.ok()?;
-        (!store.is_unused().await.ok()?).then_some(saved)
+        let url = BackupStoreUrl::try_from(url).ok()?;
+        let read = async {
+            let store = open_with(config, url.clone(), false).await.ok()?;
+            let saved = store.deletes_concerning(described.cluster).await.ok()?;
+            (!store.is_unused().await.ok()?).then_some(saved)
+        };
+        unless_silent(config, &url, BACKUP_DELETES_DEADLINE, read).await?
     };
-    let reads: Vec<_> =
-        described.backup_stores.iter().map(|url| timeout(BACKUP_DELETES_DEADLINE, read(url.clone()))).collect();
+    let reads: Vec<_> = described.backup_stores.iter().cloned().map(read).collect();
     let (mut saved, mut unread) = (Vec::new(), Vec::new());
     for (url, found) in described.backup_stores.iter().zip(join_all(reads).await) {
-        let found = found.ok().flatten();
         if found.as_ref().is_none_or(|found| found.iter().any(Result::is_err)) {
             unread.push(url.clone());
         }
@@ -329,10 +347,11 @@ async fn original_name(
         (newest.is_some() || !store.is_blank().await.ok()?).then_some(newest)
     };
     let deadline = |it| if needed(it) { BACKUP_DELETES_DEADLINE } else { 2 * BACKUP_HOLDERS_DEADLINE };
-    let reads: Vec<_> = known.iter().map(|it| timeout(deadline(it), read(it.url.clone()))).collect();
+    let reads: Vec<_> =
+        known.iter().map(|it| unless_silent(&config, &it.url, deadline(it), read(it.url.clone()))).collect();
     let mut unread = None;
     for (location, found) in known.iter().zip(join_all(reads).await) {
-        match found.ok().flatten() {
+        match found.flatten() {
             Some(Some(name)) if name != config.cluster.name.as_str() => return Ok(Some(name)),
             None if needed(location) => unread = Some(OwnershipError::Unconfirmed { url: location.url.to_string() }),
             Some(_) | None => {}

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, TryFutureExt as _, try_join_all};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -13,7 +14,6 @@ use millpond_core::entry::TierEntry;
 use millpond_core::id::{NodeId, ShardId, Term};
 use millpond_core::limits;
 use millpond_core::storage::tier::{TierAudit, audit};
-use tokio::time::timeout;
 
 use super::locations::{self, BackupLocation};
 use super::peer;
@@ -53,7 +53,8 @@ pub(crate) async fn check(context: &NodeContext, needs_proof: bool) -> Outcome {
             let store = context.tier.store().await.map_err(OwnershipError::from)?;
             Ok(Ownership::of_tier(context).check(&*store).await?)
         };
-        checks.push(Box::pin(judge(url, needs_proof, check)));
+        let check = context.tier.unless_silent(patience(needs_proof), check);
+        checks.push(Box::pin(async move { judge(url, needs_proof, check.await.ok()) }));
     }
     let mut seen_here = BTreeMap::new();
     for location in locations::all(context)? {
@@ -112,7 +113,7 @@ pub(crate) async fn has_original(context: &NodeContext, is_adopting: bool) -> Re
 
 async fn ask_writer(context: &NodeContext, node: NodeId, url: String, needs_proof: bool) -> Outcome {
     let request = ExtendedRequest::CheckRollback { url: url.clone(), needs_proof };
-    let response = peer::call(context, node, &request, 2 * limits::BACKUP_HOLDERS_DEADLINE).await;
+    let response = peer::call(context, node, &request, limits::BACKUP_HOLDERS_DEADLINE + patience(needs_proof)).await;
     match response.unwrap_or_else(|why| needs_proof.then_some(why)) {
         Some(why) => Err(RollbackSign::Unconfirmed { node, url, why }),
         None => Ok(()),
@@ -126,11 +127,16 @@ pub(super) async fn check_backups(context: &NodeContext, url: BackupStoreUrl, ne
         let store = locations::open_store(context, url.clone(), false).await?;
         Ok(ownership.check_all_claims(store.markers()).await?)
     };
-    judge(url.to_string(), needs_proof, check).await
+    let checked = locations::unless_silent(&context.config(), &url, patience(needs_proof), check).await;
+    judge(url.to_string(), needs_proof, checked)
 }
 
-async fn judge(url: String, needs_proof: bool, check: impl Future<Output = Outcome>) -> Outcome {
-    match timeout(limits::BACKUP_HOLDERS_DEADLINE, check).await.unwrap_or(Err(RollbackSign::Silent { url })) {
+fn patience(needs_proof: bool) -> Duration {
+    if needs_proof { limits::STORE_CHECK_MAX } else { limits::BACKUP_HOLDERS_DEADLINE }
+}
+
+fn judge(url: String, needs_proof: bool, checked: Option<Outcome>) -> Outcome {
+    match checked.unwrap_or(Err(RollbackSign::Silent { url })) {
         Err(RollbackSign::Ownership(OwnershipError::NotOwned { why: NotOwned::OtherName(_), .. })) => Ok(()),
         sign @ Err(RollbackSign::Ownership(OwnershipError::NotOwned {
             why: NotOwned::UsedByCopy | NotOwned::UsedAfterUpgrade,

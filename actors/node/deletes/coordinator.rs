@@ -9,6 +9,7 @@ use millpond_core::cluster::{ClusterState, StorageReports, Versioned};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::id::{ClusterVersion, RaftIndex, ShardId};
 use millpond_core::limits;
+use millpond_core::time::nanos;
 use tokio::time::Instant;
 
 use super::rules;
@@ -27,7 +28,6 @@ pub(crate) struct Coordinator {
     /// What the recorded rules were derived from, and for a follower, the time at which it restarted their waits.
     rules_checked: (rules::RuleInputs, Option<i64>),
     saver: DeleteSaver,
-    started: Option<Instant>,
     /// When this node first saw each hidden request, by its version.
     hidden_since: BTreeMap<RaftIndex, Instant>,
     /// The last sign of a rollback, and when it was seen.
@@ -36,7 +36,6 @@ pub(crate) struct Coordinator {
 
 impl Job for Coordinator {
     async fn run(&mut self, worker: &Worker) -> bool {
-        self.started.get_or_insert_with(Instant::now);
         let cluster = worker.context().state.cluster().current();
         let is_active = worker.leads(ShardId::METADATA) && cluster.version() >= ClusterVersion::TIERING;
         let error = if is_active {
@@ -87,7 +86,12 @@ impl Coordinator {
             .partition(|request| request.value.is_done());
         let now = worker.storage.now();
         self.retain_due(worker, &mut open, now);
-        let mut outcome = if open.iter().any(is_hidden) { self.check_rollback(worker).await } else { Ok(()) };
+        let oldest = open.iter().filter(|request| is_hidden(request)).map(|request| request.value.grace_start()).min();
+        let mut outcome = if let Some(oldest) = oldest {
+            self.check_rollback(worker, now.saturating_sub(oldest)).await
+        } else {
+            Ok(())
+        };
         open.retain(|request| outcome.is_ok() || !is_hidden(request));
         for request in open {
             match self.next_stage(worker, cluster, &earlier, &request, now).await {
@@ -119,12 +123,12 @@ impl Coordinator {
         });
     }
 
-    /// Soon after a failure, this only repeats the error.
-    async fn check_rollback(&mut self, worker: &Worker) -> Result<(), String> {
+    /// `age` is that of the oldest request that is due, in nanoseconds. Soon after a failure, this only repeats the error.
+    async fn check_rollback(&mut self, worker: &Worker, age: i64) -> Result<(), String> {
         if self.rollback.as_ref().is_none_or(|(at, _)| at.elapsed() >= limits::BACKUP_DELETES_RETRY) {
-            // A rollback begins with a start. Later on, an outage of a store is no sign of one.
+            // A rollback begins with a start. For a later request, an outage of a store is no sign of one.
             let grace = worker.context().config().cluster.deletes.grace.0;
-            let needs_proof = self.started.is_some_and(|started| started.elapsed() < grace);
+            let needs_proof = nanos(worker.context().state.uptime()) < age.max(nanos(grace));
             let sign = rollback::check(worker.context(), needs_proof).await.err();
             self.rollback = sign.map(|why| (Instant::now(), why.to_string()));
         }

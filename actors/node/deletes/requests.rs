@@ -7,13 +7,16 @@ use std::sync::Arc;
 
 use futures_util::future::join;
 use millpond_core::backup::SavedDelete;
-use millpond_core::cluster::{ClusterCommand, ClusterCommandError, ClusterState, StorageReports};
+use millpond_core::cluster::{
+    ClusterCommand, ClusterCommandError, ClusterState, Recovery, StorageReports, UndecodableObject,
+};
 use millpond_core::deletion::{DeleteRequest, DeleteSelection, DeleteStage, OriginalEnds};
 use millpond_core::id::{ClusterVersion, RaftIndex};
 use millpond_core::limits;
 use millpond_core::matcher::Matcher;
 use millpond_core::query::QueryError;
 use millpond_core::query::deletion::Deletion;
+use millpond_core::recovery::foreign_deletes;
 use millpond_core::time::nanos;
 use tokio::time::{sleep, timeout};
 
@@ -96,8 +99,30 @@ impl StorageHandle {
         Ok(id)
     }
 
-    /// Takes over a request from a store, with a new grace period.
-    pub(crate) async fn inherit_delete(&self, saved: SavedDelete) -> Result<(), DeleteError> {
+    /// Takes over a store's requests that this cluster has never known, with a new grace period. Repeating it completes an interrupted call.
+    pub(crate) async fn inherit_deletes(&self, saved: &[SavedDelete]) -> Result<(), DeleteError> {
+        let undecodable = |error: UndecodableObject| DeleteError::Unavailable(error.to_string());
+        for foreign in
+            foreign_deletes(self.current_cluster().await?.catalogue(), saved.to_vec()).map_err(undecodable)?
+        {
+            self.inherit_delete(foreign).await?;
+        }
+        // A cancellation must then reach the predecessor's copies of a request too.
+        let catalogue = self.current_cluster().await?.catalogue().clone();
+        let is_open = |id: &str| matches!(catalogue.get::<DeleteRequest>(id), Ok(Some(own)) if !own.value.is_done());
+        for mut recovery in catalogue.all::<Recovery>().map_err(undecodable)? {
+            let (predecessor, before) = (recovery.value.predecessor.0, recovery.value.deletes.len());
+            let inherited = saved.iter().filter(|it| it.cluster == predecessor && is_open(&it.id));
+            recovery.value.deletes.extend(inherited.map(|it| it.id.clone()));
+            if recovery.value.deletes.len() > before {
+                let recorded = change_catalogue(&self.context, recovery.replace(&recovery.value)).await;
+                recorded.map_err(|error| DeleteError::Unavailable(error.to_string()))?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn inherit_delete(&self, saved: SavedDelete) -> Result<(), DeleteError> {
         let SavedDelete { id, request, .. } = saved;
         let Some(mut selection) = request.selection().cloned() else { return Ok(()) };
         Deletion::of_request(&request, &selection)?;

@@ -360,7 +360,7 @@ impl StorageHandle {
         if !is_known && !has_backups {
             let tier = self.context.tier.url().map(|tier| format!(", whose tier is {tier}")).unwrap_or_default();
             return Err(Refused(
-                if self.former_tiers(cluster.catalogue()).await?.iter().any(|former| url.is(former)) {
+                if self.former_tiers(cluster.catalogue()).await?.0.iter().any(|former| url.is(former)) {
                     format!(
                         "{url} is a copy that a recovery or a restore made for another cluster. If none uses it, remove it with the store's tools"
                     )
@@ -391,27 +391,7 @@ impl StorageHandle {
                 foreign.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
             ))),
             None | Some(LaterDeletes::Ignore) => Ok(foreign),
-            Some(LaterDeletes::Apply) => {
-                for saved in foreign {
-                    self.inherit_delete(saved).await?;
-                }
-                self.record_inherited(&saved).await.map(|()| Vec::new())
-            }
+            Some(LaterDeletes::Apply) => Ok(self.inherit_deletes(&saved).await.map(|()| Vec::new())?),
         }
-    }
-
-    /// Makes a cancellation reach a predecessor's copies of the `saved` requests, also of those that an interrupted adoption took over.
-    async fn record_inherited(&self, saved: &[SavedDelete]) -> Outcome {
-        let cluster = self.current_cluster().await?;
-        let hidden: BTreeSet<String> = hidden_deletes(&cluster)?.into_iter().map(|own| own.name).collect();
-        for recovery in cluster.catalogue().all::<Recovery>()? {
-            let mut new = recovery.value.clone();
-            let inherited = saved.iter().filter(|it| it.cluster == new.predecessor.0 && hidden.contains(&it.id));
-            new.deletes.extend(inherited.map(|it| it.id.clone()));
-            if new.deletes != recovery.value.deletes {
-                self.change(recovery.replace(&new)).await?;
-            }
-        }
-        Ok(())
     }
 }

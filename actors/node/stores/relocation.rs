@@ -181,7 +181,9 @@ impl StorageHandle {
         let advice = "first change `tier.url` or remove `[tier]`";
         self.check_nodes(has_left, advice).await?;
         if !accepts_loss
-            && !timeout(limits::TIER_SILENCE_MAX, self.is_attachable(directory.id))
+            && !context
+                .tier
+                .unless_silent(limits::TIER_SILENCE_MAX, self.is_attachable(directory.id))
                 .await
                 .is_ok_and(|it| it.is_ok_and(|it| it))
         {
@@ -252,7 +254,7 @@ impl StorageHandle {
     /// Returns true if the tier is empty or does not respond.
     async fn is_tier_lost(&self) -> Outcome<bool> {
         let (tier, directory) = (&self.context.tier, self.directory()?.id.to_string());
-        let found = tier.in_time(async { tier.store().await?.has_any(directory).await }).await;
+        let found = tier.listed_in_time(async { tier.store().await?.has_any(directory).await }).await;
         Ok(!found.unwrap_or(false))
     }
 

@@ -12,6 +12,7 @@ mod reads;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use millpond_core::config::{BackupStoreUrl, TierSettings};
@@ -29,7 +30,7 @@ use self::reads::ReadHealth;
 pub use self::reads::TierReader;
 use crate::context::state::NodeState;
 use crate::runtime::env::Env;
-use crate::runtime::env::store::{ObjectStore, StoreError, StoreErrorKind, StoreFuture};
+use crate::runtime::env::store::{ObjectStore, StoreError, StoreErrorKind, StoreFuture, unless_silent};
 use crate::runtime::metrics::Metrics;
 
 const LIST: &str = "list";
@@ -183,21 +184,16 @@ impl Tier {
 
     /// Like [`Tier::in_time`], for a listing.
     pub async fn listed_in_time<T>(&self, sent: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
-        self.unless_hung(sent).await?.inspect_err(|error| self.note_failure(error))
+        self.unless_silent(limits::TIER_REQUEST_DEADLINE, sent).await?.inspect_err(|error| self.note_failure(error))
     }
 
-    /// Waits for work that lists the store. Listings may be long and slow, so the deadline is only for a store without timeouts.
-    pub async fn unless_hung<T>(&self, work: impl Future<Output = T>) -> Result<T, StoreError> {
-        let mut work = std::pin::pin!(work);
-        let has_timeouts = || locked(&self.0.store).as_ref().is_some_and(|(_, store)| store.has_timeouts());
-        match timeout(limits::TIER_REQUEST_DEADLINE, &mut work).await {
-            Ok(outcome) => Ok(outcome),
-            Err(_) if has_timeouts() => Ok(work.await),
-            Err(_) => Err(self.no_response(limits::TIER_REQUEST_DEADLINE)),
-        }
+    /// See [`unless_silent`].
+    pub async fn unless_silent<T>(&self, patience: Duration, work: impl Future<Output = T>) -> Result<T, StoreError> {
+        let responds = || async { self.store().await?.responds().await };
+        unless_silent(patience, responds, work).await.ok_or_else(|| self.no_response(patience))
     }
 
-    fn no_response(&self, within: std::time::Duration) -> StoreError {
+    pub fn no_response(&self, within: Duration) -> StoreError {
         unavailable(format!("{} did not respond within {} s", self.url().unwrap_or_default(), within.as_secs()))
     }
 

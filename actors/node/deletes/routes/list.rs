@@ -128,7 +128,7 @@ pub(super) async fn native(storage: StorageHandle, request: Request) -> Result<R
     let (visibility, params) = (Visibility::of(&request)?, RequestParams::from_query(request.uri().query())?);
     let listing = Listing::load(&storage, &visibility, params.get("id")).await?;
     let requests = listing.requests.iter().map(|request| listing.report(request)).collect();
-    let mut report = DeletesReport { requests, backups_error: None, former_tiers: Vec::new() };
+    let mut report = DeletesReport { requests, backups_error: None, former_tiers: Vec::new(), tier_error: None };
     if params.get("backups") != Some("false") {
         let ids: Vec<String> = report.requests.iter().map(|request| request.id.clone()).collect();
         match backups_holding(&storage.context, &ids).await {
@@ -136,9 +136,9 @@ pub(super) async fn native(storage: StorageHandle, request: Request) -> Result<R
             Err(why) => report.backups_error = Some(why),
         }
         let former = storage.former_tiers(listing.cluster.catalogue()).await;
-        report
-            .former_tiers
-            .extend(former.map_err(|error| RequestError::new(StatusCode::INTERNAL_SERVER_ERROR, error))?);
+        let (urls, error) = former.map_err(|error| RequestError::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+        report.former_tiers.extend(urls);
+        report.tier_error = error;
     }
     Ok(json(StatusCode::OK, &report))
 }

@@ -3,12 +3,14 @@
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use millpond_store::MasterKeyName;
 use millpond_store::Store;
 pub use millpond_store::{StoreError, StoreErrorKind};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// The result of a request. A request that fails or is dropped may still take effect, even much later.
 pub type StoreFuture<T> = futures_util::future::BoxFuture<'static, Result<T, StoreError>>;
@@ -37,9 +39,9 @@ pub trait ObjectStore: Send + Sync + fmt::Debug {
     /// Returns true if there is an object below a directory, without listing all of them.
     fn has_any(&self, dir: String) -> StoreFuture<bool>;
 
-    /// Returns true if each page of a listing has a timeout of its own, as in a bucket.
-    fn has_timeouts(&self) -> bool {
-        false
+    /// See [`Store::responds`].
+    fn responds(&self) -> StoreFuture<bool> {
+        Box::pin(async { Ok(false) })
     }
 
     /// See [`Store::check_keys`].
@@ -83,6 +85,11 @@ impl ObjectStore for Store {
         Box::pin(async move { Ok(store.list_stream(&dir).try_next().await?.is_some()) })
     }
 
+    fn responds(&self) -> StoreFuture<bool> {
+        let store = self.clone();
+        Box::pin(async move { Ok(Store::responds(&store).await) })
+    }
+
     fn check_keys(&self) -> StoreFuture<Vec<MasterKeyName>> {
         let store = self.clone();
         Box::pin(async move { Store::check_keys(&store).await })
@@ -93,4 +100,42 @@ impl ObjectStore for Store {
 pub trait ObjectStores: Send + Sync + fmt::Debug {
     /// Opens the store at `url`. If `is_new`, the cluster has stored nothing there yet, so a missing directory is created.
     fn open(&self, url: String, is_new: bool) -> StoreFuture<Arc<dyn ObjectStore>>;
+}
+
+/// Waits for work on a store, and gives up after a period of `patience` in which the store has not responded. Listings may be long and
+/// slow, so a deadline for the whole work would take a slow store for one that is down. Each request to a bucket has its own timeout.
+pub(crate) async fn unless_silent<T, F: Future<Output = Result<bool, StoreError>>>(
+    patience: Duration,
+    responds: impl Fn() -> F,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let silence = async {
+        loop {
+            let deadline = Instant::now() + patience;
+            sleep(patience / 2).await;
+            if !matches!(timeout_at(deadline, responds()).await, Ok(Ok(true))) {
+                return sleep_until(deadline).await;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        outcome = work => Some(outcome),
+        () = silence => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_work_goes_on_for_as_long_as_its_store_responds() {
+        for (responds_for, expected) in [(0, (None, 4)), (21, (None, 24)), (200, (Some(()), 100))] {
+            let began = Instant::now();
+            let responds = || async move { Ok(began.elapsed().as_secs() < responds_for) };
+            let outcome = unless_silent(Duration::from_secs(4), responds, sleep(Duration::from_secs(100))).await;
+            assert_eq!((outcome, began.elapsed().as_secs()), expected);
+        }
+    }
 }

@@ -111,8 +111,8 @@ impl ObjectStore for SystemStore {
         self.threads.run(ObjectStore::has_any(&self.store, dir))
     }
 
-    fn has_timeouts(&self) -> bool {
-        !self.store.url().starts_with("file:")
+    fn responds(&self) -> StoreFuture<bool> {
+        self.threads.run(ObjectStore::responds(&self.store))
     }
 
     fn check_keys(&self) -> StoreFuture<Vec<MasterKeyName>> {

@@ -12,7 +12,6 @@ use millpond_core::cluster::{Catalogue, ClusterCommand, Recovery, UndecodableObj
 use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
 use millpond_core::recovery::description::ClusterDescription;
-use millpond_core::recovery::foreign_deletes;
 use millpond_core::storage::tier::{TieredBundle, shard_prefix};
 use millpond_core::time::nanos;
 use tokio::time::timeout;
@@ -21,7 +20,7 @@ use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
-use crate::stores::ownership::{Ownership, TierUse, marked_tiers};
+use crate::stores::ownership::{Ownership, OwnershipError, TierUse, marked_tiers};
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, copies_dir, directory_url};
 
@@ -46,35 +45,39 @@ impl StorageHandle {
         Ok(recoveries.iter().map(Recovery::tier_directory).collect())
     }
 
-    /// Returns the URLs of the directories in the tier whose clusters have records of the same origin, such as an abandoned restore.
-    async fn related_directories(&self, mut family: BTreeSet<ClusterId>) -> Option<Vec<String>> {
-        let (store, url) = (self.context.tier.store().await.ok()?, self.context.tier.url()?);
+    /// Returns the URLs of the copies that recoveries have made, and of the directories in the tier whose clusters have records of the
+    /// same origin, such as an abandoned restore.
+    async fn related_directories(&self, catalogue: &Catalogue) -> Result<Vec<String>, OwnershipError> {
+        let (tier, mut related) = (&self.context.tier, Vec::new());
+        let Some(url) = tier.url() else { return Ok(related) };
+        let (store, mut family) = (tier.store().await?, ancestors(catalogue)?);
         family.extend(self.context.state.cluster().current().id());
-        let mut related = Vec::new();
-        for directory in marked_tiers(&*store).await.ok()? {
+        for directory in marked_tiers(&*store).await? {
             let found = described::<ClusterDescription>(&*store, directory, ShardId::METADATA).await;
             if found.ok().flatten().is_some_and(|other| !other.ancestors.is_disjoint(&family)) {
                 related.push(directory_url(&url, directory));
             }
         }
-        Some(related)
+        for directory in self.predecessor_directories()?.into_iter().chain(tier.directory().map(|own| own.id)) {
+            let names = store.list(copies_dir(directory)).await?;
+            related.extend(names.iter().map(|name| format!("{}/{name}", url.trim_end_matches('/'))));
+        }
+        Ok(related)
     }
 
-    /// Returns the URLs of the former tiers, of the copies that recoveries have made and of related directories, except those that are
-    /// known to be empty.
-    pub async fn former_tiers(&self, catalogue: &Catalogue) -> Result<BTreeSet<String>, UndecodableObject> {
+    /// Returns the URLs of the former tiers and of related directories, except those that are known to be empty. Also returns why the tier
+    /// could not be searched for the latter.
+    pub async fn former_tiers(
+        &self,
+        catalogue: &Catalogue,
+    ) -> Result<(BTreeSet<String>, Option<String>), UndecodableObject> {
         let (mut urls, tier) = (BTreeSet::new(), &self.context.tier);
-        let (own, mut copied) = (tier.directory().map(|own| own.id), self.predecessor_directories()?);
-        copied.extend(own);
+        let search =
+            async { tier.unless_silent(limits::STORAGE_REPORT_DEADLINE, self.related_directories(catalogue)).await? };
+        let late = |_| Err(tier.no_response(limits::STORE_CHECK_MAX).into());
+        let related = timeout(limits::STORE_CHECK_MAX, search).await.unwrap_or_else(late);
         let mut candidates = FormerTier::urls(catalogue)?;
-        let related = timeout(limits::STORAGE_REPORT_DEADLINE, self.related_directories(ancestors(catalogue)?));
-        candidates.extend(related.await.into_iter().flatten().flatten());
-        for directory in copied {
-            let list = async { tier.store().await.ok()?.list(copies_dir(directory)).await.ok().zip(tier.url()) };
-            if let Ok(Some((names, url))) = timeout(limits::STORAGE_REPORT_DEADLINE, list).await {
-                candidates.extend(names.iter().map(|name| format!("{}/{name}", url.trim_end_matches('/'))));
-            }
-        }
+        candidates.extend(related.iter().flatten().cloned());
         for former in candidates.into_iter().map(FormerTier::at) {
             let has_objects =
                 async { tier.store().await.ok()?.has_any(self.beside_own(&former)?.to_string()).await.ok() };
@@ -83,7 +86,7 @@ impl StorageHandle {
                 urls.insert(former.url);
             }
         }
-        Ok(urls)
+        Ok((urls, related.err().map(|error| error.to_string())))
     }
 
     /// Inherits the delete requests in a predecessor's directory that its recovery could not read. Returns false while it still cannot.
@@ -100,9 +103,7 @@ impl StorageHandle {
             let found = described::<ClusterDescription>(&*store, directory, ShardId::METADATA).await?;
             let mut saved = found.map_or_else(Vec::new, |found| found.deletes);
             saved.retain(|saved| saved.request.created <= since);
-            for saved in foreign_deletes(&catalogue, saved).map_err(JobError::failed)? {
-                self.inherit_delete(saved).await.map_err(JobError::failed)?;
-            }
+            self.inherit_deletes(&saved).await.map_err(JobError::failed)?;
             let read = former.replace(&FormerTier { unread_since: None, ..former.value.clone() });
             change_catalogue(&self.context, read).await.map_err(JobError::waiting)?;
         }

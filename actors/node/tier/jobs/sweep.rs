@@ -66,7 +66,7 @@ impl StorageHandle {
             }
             Ok(())
         };
-        tier.unless_hung(attempt).await?.map_err(|error| match error {
+        tier.unless_silent(limits::TIER_REQUEST_DEADLINE, attempt).await?.map_err(|error| match error {
             OwnershipError::Store(error) => {
                 tier.note_failure(&error);
                 JobError::Store(error)

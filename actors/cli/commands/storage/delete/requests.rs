@@ -12,6 +12,7 @@ use serde_json::json;
 use super::client::{DELETE_PATH, DeleteClient};
 use crate::cluster::admin::{ClusterChangeProgress, print_result, wait};
 use crate::commands::{TenantScopedNodesArgs, TextStyle};
+use crate::output::escape::escaped;
 use crate::output::table::Table;
 
 const TENANT_HELP: &str = "Only this tenant's requests; defaults to all. Can also be set with MILLPOND_TENANT";
@@ -107,11 +108,15 @@ pub(super) async fn status(args: &StatusArgs) -> Result<()> {
         };
         wait(args.timeout, poll).await?;
     }
-    let DeletesReport { requests, backups_error, former_tiers } = client.list(Some(id), true).await?;
+    let DeletesReport { requests, backups_error, former_tiers, tier_error } = client.list(Some(id), true).await?;
     let request = requests.iter().find(|request| request.id == id).with_context(unknown)?;
     let mut value = serde_json::to_value(request)?;
     value["backups_error"] = backups_error.clone().into();
     value["former_tiers"] = former_tiers.clone().into();
+    if let Some(why) = tier_error {
+        eprintln!("warning: cannot look for former tiers: {}", escaped(&why));
+        value["tier_error"] = why.into();
+    }
     print_result(args.json, &value, &describe(request, backups_error.as_deref(), &former_tiers, TextStyle::stdout()))
 }
 
