@@ -123,3 +123,18 @@ async fn a_listing_of_the_tier_has_the_configured_timeout_and_its_error_names_th
     let error = open(&bucket.url(), &variables, None).list("shard").await.unwrap_err();
     assert!(error.to_string().contains("AWS_TIMEOUT"), "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_open_store_uses_a_renewed_secret_and_keeps_it_while_its_file_is_rewritten() {
+    let (bucket, dir) = (TestBucket::start().await, tempfile::tempdir().unwrap());
+    let (file, mut variables) = (dir.path().join("secret"), bucket.variables());
+    let (name, secret) = variables.pop().unwrap();
+    variables.push((name + "_FILE", file.display().to_string()));
+    std::fs::write(&file, "expired").unwrap();
+    let store = open(&bucket.url(), &variables, None);
+    assert_eq!(store.get(NAME).await.unwrap_err().kind(), Denied);
+    for content in [secret.as_str(), ""] {
+        std::fs::write(&file, content).unwrap();
+        assert_eq!(store.get(NAME).await.unwrap_err().kind(), Missing);
+    }
+}

@@ -87,7 +87,7 @@ impl Backend {
     pub(crate) async fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Fetched, StoreError> {
         self.count_file_request();
         let (path, options) = (self.path(name), GetOptions::new().with_range(range));
-        let found = match self.file_deadline(name, 0, self.location.objects.get_opts(&path, options)).await? {
+        let found = match self.file_deadline(name, 0, self.location.objects().get_opts(&path, options)).await? {
             Ok(found) => found,
             Err(error) => return Err(self.read_error("read", name, &error).await),
         };
@@ -116,7 +116,7 @@ impl Backend {
 
     pub(crate) async fn head(&self, name: &str) -> Result<ListedObject, StoreError> {
         self.count_file_request();
-        match self.file_deadline(name, 0, self.location.objects.head(&self.path(name))).await? {
+        match self.file_deadline(name, 0, self.location.objects().head(&self.path(name))).await? {
             Ok(meta) => Ok(listed(name.to_owned(), &meta)),
             Err(error) => Err(self.read_error("check", name, &error).await),
         }
@@ -126,7 +126,7 @@ impl Backend {
         self.count_file_request();
         self.require_directory("write", name).await?;
         let options = PutOptions { attributes: self.attributes(is_encrypted), ..PutOptions::default() };
-        let written = self.location.objects.put_opts(&self.path(name), bytes.into(), options).await;
+        let written = self.location.objects().put_opts(&self.path(name), bytes.into(), options).await;
         written.map_err(|error| self.error("write", name, &error))?;
         if let Some(root) = self.location.directory.clone() {
             let name = name.to_owned();
@@ -144,7 +144,7 @@ impl Backend {
         self.count_file_request();
         self.require_directory("write", name).await?;
         let options = PutMultipartOptions { attributes: self.attributes(is_encrypted), ..Default::default() };
-        let started = self.location.objects.put_multipart_opts(&self.path(name), options).await;
+        let started = self.location.objects().put_multipart_opts(&self.path(name), options).await;
         started.map_err(|error| self.error("write", name, &error))
     }
 
@@ -157,7 +157,7 @@ impl Backend {
             removed.map_err(|error| self.unavailable("remove", name, &error))?;
             return self.require_directory("remove", name).await;
         }
-        match self.location.objects.delete(&self.path(name)).await {
+        match self.location.objects().delete(&self.path(name)).await {
             Ok(()) => Ok(()),
             Err(error) if failure::classify(&error) == StoreErrorKind::Missing => {
                 self.require_directory("remove", name).await
@@ -173,7 +173,7 @@ impl Backend {
             let shown = if dir.is_empty() { "the objects" } else { dir };
             self.require_directory("list", shown).await?;
             let path = self.path(dir);
-            Ok(self.location.objects.list(Some(&path)).map(move |found| {
+            Ok(self.location.objects().list(Some(&path)).map(move |found| {
                 let meta = found.map_err(|error| self.error("list", shown, &error))?;
                 let name: Path = meta.location.prefix_match(&path).into_iter().flatten().collect();
                 Ok(listed(name.into(), &meta))

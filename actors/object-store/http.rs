@@ -36,7 +36,7 @@ pub(crate) fn transfer_time(bytes: u64) -> Duration {
     Duration::from_secs(bytes / limits::TIER_BYTES_PER_SECOND_MIN)
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct CountingConnector {
     pub(crate) profile: Profile,
     pub(crate) requests: Arc<AtomicU64>,

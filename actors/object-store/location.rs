@@ -2,10 +2,11 @@
 //! with `AWS_`, `GOOGLE_` or `AZURE_`.
 
 use std::error::Error;
+use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use object_store::ObjectStore;
 use object_store::aws::AmazonS3Builder;
@@ -33,14 +34,60 @@ const SECRET_VARIABLES: [&str; 6] = [
     "AZURE_CLIENT_SECRET",
 ];
 
-#[derive(Debug)]
+type Variables = Vec<(String, String)>;
+
+struct Bucket {
+    scheme: String,
+    name: String,
+    variables: Variables,
+    http: CountingConnector,
+}
+
+impl Bucket {
+    fn connect(&self, secrets: &[(String, String)]) -> Result<Arc<dyn ObjectStore>, Box<dyn Error>> {
+        let variables = &[secrets, &self.variables].concat();
+        // The crypto provider is process-wide and may already be installed.
+        drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
+        let (retry, http) = (retry_config(self.http.profile), self.http.clone());
+        Ok(match self.scheme.as_str() {
+            "s3" => {
+                let builder = settings(variables, "AWS_")
+                    .fold(AmazonS3Builder::from_env(), |builder, (key, value)| builder.with_config(key, value));
+                Arc::new(builder.with_bucket_name(&self.name).with_retry(retry).with_http_connector(http).build()?)
+            }
+            "gs" => {
+                let builder = settings(variables, "GOOGLE_")
+                    .fold(GoogleCloudStorageBuilder::from_env(), |builder, (key, value)| {
+                        builder.with_config(key, value)
+                    });
+                Arc::new(builder.with_bucket_name(&self.name).with_retry(retry).with_http_connector(http).build()?)
+            }
+            "az" => {
+                let builder = settings(variables, "AZURE_")
+                    .fold(MicrosoftAzureBuilder::from_env(), |builder, (key, value)| builder.with_config(key, value));
+                Arc::new(builder.with_container_name(&self.name).with_retry(retry).with_http_connector(http).build()?)
+            }
+            _ => return Err(EXPECTED.into()),
+        })
+    }
+}
+
 pub(crate) struct Location {
-    pub(crate) objects: Arc<dyn ObjectStore>,
+    /// The client, and the secrets from files that it has.
+    client: Mutex<(Arc<dyn ObjectStore>, Variables)>,
+    bucket: Option<Bucket>,
     pub(crate) prefix: Path,
     /// The root of a `file://` store.
     pub(crate) directory: Option<PathBuf>,
     /// Appended to the errors of requests. May be empty.
     pub(crate) advice: &'static str,
+}
+
+/// Leaves out the credentials.
+impl fmt::Debug for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Location").field(&self.prefix).finish()
+    }
 }
 
 impl Location {
@@ -58,32 +105,26 @@ impl Location {
         if bucket.is_empty() {
             return Err(EXPECTED.into());
         }
-        let variables = &[secrets_from_files()?.as_slice(), variables].concat();
-        // The crypto provider is process-wide and may already be installed.
-        drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
-        let (retry, http) = (retry_config(options.profile), CountingConnector { profile: options.profile, requests });
-        let objects: Arc<dyn ObjectStore> = match scheme {
-            "s3" => {
-                let builder = settings(variables, "AWS_")
-                    .fold(AmazonS3Builder::from_env(), |builder, (key, value)| builder.with_config(key, value));
-                Arc::new(builder.with_bucket_name(bucket).with_retry(retry).with_http_connector(http).build()?)
-            }
-            "gs" => {
-                let builder = settings(variables, "GOOGLE_")
-                    .fold(GoogleCloudStorageBuilder::from_env(), |builder, (key, value)| {
-                        builder.with_config(key, value)
-                    });
-                Arc::new(builder.with_bucket_name(bucket).with_retry(retry).with_http_connector(http).build()?)
-            }
-            "az" => {
-                let builder = settings(variables, "AZURE_")
-                    .fold(MicrosoftAzureBuilder::from_env(), |builder, (key, value)| builder.with_config(key, value));
-                Arc::new(builder.with_container_name(bucket).with_retry(retry).with_http_connector(http).build()?)
-            }
-            _ => return Err(EXPECTED.into()),
-        };
-        let advice = if scheme == "s3" && !has_s3_credentials(variables) { NO_S3_CREDENTIALS } else { "" };
-        Ok(Self { objects, prefix: Path::parse(prefix)?, directory: None, advice })
+        let secrets = secrets_from_files(variables)?;
+        let has_credentials = has_s3_credentials(variables) || has_s3_credentials(&secrets);
+        let advice = if scheme == "s3" && !has_credentials { NO_S3_CREDENTIALS } else { "" };
+        let http = CountingConnector { profile: options.profile, requests };
+        let bucket = Bucket { scheme: scheme.to_owned(), name: bucket.to_owned(), variables: variables.to_vec(), http };
+        let client = Mutex::new((bucket.connect(&secrets)?, secrets));
+        Ok(Self { client, bucket: Some(bucket), prefix: Path::parse(prefix)?, directory: None, advice })
+    }
+
+    /// Returns the client for a request, with the secrets that their files have now. While one is being rewritten, the old ones stay in use.
+    pub(crate) fn objects(&self) -> Arc<dyn ObjectStore> {
+        let mut client = self.client.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(bucket) = &self.bucket
+            && let Ok(secrets) = secrets_from_files(&bucket.variables)
+            && secrets != client.1
+            && let Ok(renewed) = bucket.connect(&secrets)
+        {
+            *client = (renewed, secrets);
+        }
+        Arc::clone(&client.0)
     }
 
     fn directory(root: PathBuf, options: &StoreOptions) -> Result<Self, Box<dyn Error>> {
@@ -97,15 +138,17 @@ impl Location {
             return Err("no such directory".into());
         }
         // `LocalFileSystem::new_with_prefix` would need the directory to exist now.
-        let objects = Arc::new(LocalFileSystem::new().with_fsync(true));
-        Ok(Self { objects, prefix: Path::from_absolute_path(&root)?, directory: Some(root), advice: "" })
+        let client = Mutex::new((Arc::new(LocalFileSystem::new().with_fsync(true)) as _, Vec::new()));
+        Ok(Self { client, bucket: None, prefix: Path::from_absolute_path(&root)?, directory: Some(root), advice: "" })
     }
 }
 
 /// Reads the secrets whose variable, with the suffix `_FILE`, names a file.
-fn secrets_from_files() -> Result<Vec<(String, String)>, String> {
+fn secrets_from_files(variables: &[(String, String)]) -> Result<Variables, String> {
     let read = |name: &&str| {
-        let path = PathBuf::from(std::env::var_os(format!("{name}_FILE")).filter(|path| !path.is_empty())?);
+        let variable = format!("{name}_FILE");
+        let given = variables.iter().find(|(set, _)| *set == variable).map(|(_, path)| path.into());
+        let path = PathBuf::from(given.or_else(|| std::env::var_os(variable)).filter(|path| !path.is_empty())?);
         Some(match std::fs::read_to_string(&path) {
             Ok(text) => match text.trim_start_matches('\u{feff}').trim() {
                 // The client panics on a value that does not fit in a header.

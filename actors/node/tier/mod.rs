@@ -152,7 +152,7 @@ impl Tier {
         (!configured.is(&recorded)).then(|| configured.to_string())
     }
 
-    /// After a refusal, makes the next request read the credentials and keys again.
+    /// After a refusal, makes the next request read the keys and Google's credentials again.
     pub fn note_failure(&self, error: &StoreError) {
         if matches!(error.kind(), StoreErrorKind::Denied | StoreErrorKind::Key) {
             *locked(&self.0.store) = None;
