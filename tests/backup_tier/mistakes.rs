@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use super::*;
 use crate::harness::kafka::{batch_of, consume};
+use crate::harness::outage::ProxyMode;
+use crate::harness::s3::TestBucket;
 
 fn copy_dir(from: &Path, to: &Path) {
     assert!(std::process::Command::new("cp").arg("-aT").arg(from).arg(to).status().unwrap().success());
@@ -573,6 +575,22 @@ async fn a_request_that_finished_before_a_backup_spares_the_records_that_are_res
     run_ok(&["restore", "--from", &url(&source.path("migration")), "--node", &source.world.url(1)], &[]).await;
     let (id, _) = source.back_up(1, "backups").await;
     assert_eq!(source.restore(&id).await.0, kept);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_silent_backup_store_keeps_no_request_from_another() {
+    let (mut source, mut bucket) = (Source::start(1, "1h").await, TestBucket::start().await);
+    source.world.cluster.node(1).set_variables(bucket.variables());
+    source.restart(|_, settings| settings).await;
+    source.back_up(1, "backups").await;
+    source.world.run(&["backup", "run", &bucket.url(), "--node", &source.world.url(1)]).await;
+    bucket.set_mode(ProxyMode::Hang).await;
+    fs::rename(source.path("backups"), source.path("away")).unwrap();
+    source.delete_marked().await;
+    fs::rename(source.path("away"), source.path("backups")).unwrap();
+    source.wait_for_saved_requests(1).await;
+    let log = source.world.cluster.nodes[0].log_tail();
+    assert!(!log.contains("it did not respond"), "the request arrived only after the bucket was given up: {log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

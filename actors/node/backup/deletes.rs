@@ -15,92 +15,23 @@ use millpond_core::backup::{
 use millpond_core::cluster::{ClusterState, Recovery, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
-use millpond_core::id::{ClusterId, ClusterVersion, RaftIndex};
+use millpond_core::id::{ClusterId, RaftIndex};
 use millpond_core::limits;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
-use super::locations::{self, BackupLocation, OriginStore};
+use super::locations::{self, BackupLocation};
 use super::peer;
 use super::run::BackupRunError;
 use super::store::{BackupStore, BackupStoreError};
 use crate::context::NodeContext;
 use crate::stores::ownership::{Ownership, check_adopted};
-use crate::tier::TierDirectory;
 
-/// Saves the requests whenever they change. It runs on the leader of the metadata group.
-#[derive(Debug, Default)]
-pub struct DeleteSaver {
-    last: Option<Attempt>,
-    /// When the inherited requests are shared again unless these versions change, and the last outcome.
-    shared: Option<(Versions, Instant, Result<(), String>)>,
+/// Updates every store once.
+pub(crate) async fn save_everywhere(context: &NodeContext) {
+    join_all(locations::all(context).unwrap_or_default().iter().map(|location| save_at(context, location))).await;
 }
 
-/// The catalogue's versions of the requests and of the stores, the cluster version, and the number of ancestors.
-type Versions = (RaftIndex, RaftIndex, ClusterVersion, usize);
-
-#[derive(Debug)]
-struct Attempt {
-    versions: Versions,
-    ended: Instant,
-    outcome: Result<(), String>,
-}
-
-impl DeleteSaver {
-    /// Updates every store, unless that was done recently and nothing has changed since.
-    pub async fn save_if_due(&mut self, context: &NodeContext) -> Result<(), String> {
-        let is_recent = |last: &Attempt| last.ended.elapsed() < limits::BACKUP_DELETES_INTERVAL;
-        match &self.last {
-            Some(last) if last.outcome.is_ok() && last.versions == versions(context) && is_recent(last) => Ok(()),
-            Some(_) | None => self.save(context).await,
-        }
-    }
-
-    /// Passes inherited requests on to the stores that lack them. Until that is due again, it repeats the last outcome.
-    pub async fn share_if_due(&mut self, context: &NodeContext) -> Result<(), String> {
-        let (versions, began) = (versions(context), Instant::now());
-        if let Some((_, _, outcome)) = self.shared.as_ref().filter(|(at, due, _)| *at == versions && began < *due) {
-            return outcome.clone();
-        }
-        let outcome = share_inherited(context).await;
-        // A silent store must not take up the coordinator's time.
-        let retry = limits::BACKUP_DELETES_RETRY.max(began.elapsed() * 10);
-        let pause = if outcome.is_ok() { limits::BACKUP_DELETES_INTERVAL } else { retry };
-        self.shared = Some((versions, Instant::now() + pause, outcome.clone()));
-        outcome
-    }
-
-    /// Updates every store. Soon after a failure, it only repeats the error.
-    pub async fn save(&mut self, context: &NodeContext) -> Result<(), String> {
-        let versions = versions(context);
-        // Without requests, nothing waits for a store that may be gone.
-        let pause =
-            if versions.0 == RaftIndex(0) { limits::BACKUP_DELETES_INTERVAL } else { limits::BACKUP_DELETES_RETRY };
-        if let Some(last) = self.last.as_ref().filter(|last| last.outcome.is_err() && last.versions == versions)
-            && last.ended.elapsed() < pause
-        {
-            return last.outcome.clone();
-        }
-        let mut stores = locations::all(context).map_err(|error| error.to_string())?;
-        // Without requests, only the stores from before an upgrade or a recovery need a visit, to be marked.
-        stores.retain(|store| {
-            versions.0 > RaftIndex(0) || store.ownership(context).is_unclaimed() && store.is_recorded(context)
-        });
-        let outcome: Result<(), String> =
-            join_all(stores.iter().map(|location| save_at(context, location))).await.into_iter().collect();
-        self.last = Some(Attempt { versions, ended: Instant::now(), outcome: outcome.clone() });
-        outcome
-    }
-}
-
-fn versions(context: &NodeContext) -> Versions {
-    let cluster = context.state.cluster().current();
-    let catalogue = cluster.catalogue();
-    let stores = catalogue.version::<BackupLocation>().max(catalogue.version::<OriginStore>());
-    let stores = stores.max(catalogue.version::<TierDirectory>());
-    (catalogue.version::<DeleteRequest>(), stores, cluster.version(), ancestors(catalogue).map_or(0, |all| all.len()))
-}
-
-async fn save_at(context: &NodeContext, location: &BackupLocation) -> Result<(), String> {
+pub(super) async fn save_at(context: &NodeContext, location: &BackupLocation) -> Result<(), String> {
     let url = &location.url;
     if !location.is_recorded(context) {
         check_adopted(context).map_err(|why| format!("the backups in {url} lack the delete requests while {why}"))?;
@@ -225,7 +156,7 @@ async fn partition_needed(
 
 /// Copies the ancestors' requests to the stores that were down when their cluster was lost. Only final ones are copied, because a store
 /// that lacks another may have got its cancellation.
-async fn share_inherited(context: &NodeContext) -> Result<(), String> {
+pub(super) async fn share_inherited(context: &NodeContext) -> Result<(), String> {
     let known = locations::all(context).map_err(|error| error.to_string())?;
     let has_inherited =
         inherited_delete_ids(context.state.cluster().current().catalogue()).is_ok_and(|ids| !ids.is_empty());

@@ -18,6 +18,7 @@ mod previous;
 pub(crate) mod rollback;
 pub mod routes;
 mod run;
+pub(crate) mod saver;
 pub mod seal;
 pub mod service;
 pub mod store;

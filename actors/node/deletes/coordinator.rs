@@ -13,8 +13,8 @@ use millpond_core::time::nanos;
 use tokio::time::Instant;
 
 use super::rules;
-use crate::backup::deletes::DeleteSaver;
 use crate::backup::rollback;
+use crate::backup::saver::DeleteSaver;
 use crate::context::settled::Recorder;
 use crate::maintenance::control::fence_all;
 use crate::maintenance::job::{Job, Worker};
@@ -30,6 +30,8 @@ pub(crate) struct Coordinator {
     saver: DeleteSaver,
     /// When this node first saw each hidden request, by its version.
     hidden_since: BTreeMap<RaftIndex, Instant>,
+    /// When this node first saw that each request's records were erased, by its version.
+    erased_since: BTreeMap<RaftIndex, Instant>,
     /// The last sign of a rollback, and when it was seen.
     rollback: Option<(Instant, String)>,
 }
@@ -39,10 +41,13 @@ impl Job for Coordinator {
         let cluster = worker.context().state.cluster().current();
         let is_active = worker.leads(ShardId::METADATA) && cluster.version() >= ClusterVersion::TIERING;
         let error = if is_active {
+            let saved = self.saver.save(worker.context(), &worker.myself, None);
             let advanced = self.advance_all(worker, &cluster).await;
             let recorded = self.record_rules(worker, Recorder::Leader).await.map_err(|error| error.to_string());
-            advanced.and(recorded).and(self.saver.save_if_due(worker.context()).await).err()
+            advanced.and(recorded).and(saved).err()
         } else {
+            self.saver = DeleteSaver::default();
+            self.erased_since.clear();
             // A follower that cannot reach the leader has nothing to report: the next round tries again.
             drop(self.record_rules(worker, Recorder::Follower).await);
             None
@@ -93,6 +98,7 @@ impl Coordinator {
             Ok(())
         };
         open.retain(|request| outcome.is_ok() || !is_hidden(request));
+        self.erased_since.retain(|version, _| open.iter().any(|request| request.version == *version));
         for request in open {
             match self.next_stage(worker, cluster, &earlier, &request, now).await {
                 Ok(Some(stage)) => advance(worker, &request, stage).await.map_err(|error| error.to_string())?,
@@ -152,8 +158,9 @@ impl Coordinator {
             }
             DeleteStage::Erasing { through, .. } if cluster.is_erased(*version, earlier, &self.earlier) => {
                 // The next stage drops the query, without which a restore or an attachment would bring the records back.
-                self.saver.save(worker.context()).await?;
-                is_described(worker, |progress| progress.described >= *version)?
+                let erased = *self.erased_since.entry(*version).or_insert_with(Instant::now);
+                let is_saved = self.saver.save(worker.context(), &worker.myself, Some(erased))?;
+                (is_saved && is_described(worker, |progress| progress.described >= *version)?)
                     .then(|| DeleteStage::Purging { through: through.clone() })
             }
             DeleteStage::Purging { .. } if cluster.purging_progress(*version, &self.earlier).is_complete() => {

@@ -20,7 +20,7 @@ use millpond_core::recovery::foreign_deletes;
 use millpond_core::time::nanos;
 use tokio::time::{sleep, timeout};
 
-use crate::backup::deletes::DeleteSaver;
+use crate::backup::deletes::save_everywhere;
 use crate::context::state::LEADER_POLL;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::fence_all;
@@ -220,8 +220,7 @@ impl StorageHandle {
             }
         };
         // The stores should have the change even if the cluster is lost next. One that is slow or down gets it later.
-        let saved = async { drop(DeleteSaver::default().save(&self.context).await) };
-        drop(timeout(limits::STORAGE_REPORT_DEADLINE, join(everywhere, saved)).await);
+        drop(timeout(limits::STORAGE_REPORT_DEADLINE, join(everywhere, save_everywhere(&self.context))).await);
         Ok(())
     }
 }
