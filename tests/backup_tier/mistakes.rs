@@ -594,6 +594,19 @@ async fn a_silent_backup_store_keeps_no_request_from_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_detached_store_that_has_requests_gets_no_later_one() {
+    let source = Source::start(1, "0s").await;
+    source.back_up(1, "backups").await;
+    for _ in 0..3 {
+        let id = source.delete_marked().await;
+        source.wait_for_request("the request is done", |request| request.id == id && is_done(request)).await;
+        source.wait_for_saved_requests(1).await;
+        source.change_store(&["adopt", &url(&source.path("backups"))]).await.unwrap();
+        source.change_store(&["detach", &url(&source.path("backups"))]).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_of_a_store_that_is_one_change_old_does_not_pass_for_it() {
     let source = Source::start(1, "1h").await;
     source.back_up(1, "backups").await;

@@ -60,6 +60,8 @@ pub(super) async fn save_at(context: &NodeContext, location: &BackupLocation) ->
 /// Updates a store from this node.
 pub(super) async fn save_here(context: &NodeContext, location: &BackupLocation) -> Result<(), String> {
     let save = async {
+        check_known(context, &location.url).await?;
+        let is_recorded = location.is_recorded(context);
         let (store, ownership) = (locations::open(context, &location.url).await?, location.ownership(context));
         location.check(context, &store).await.map_err(|error| error.to_string())?;
         // Only the node that wrote to a directory knows that it is the same one.
@@ -67,16 +69,25 @@ pub(super) async fn save_here(context: &NodeContext, location: &BackupLocation) 
         if may_mark && (ownership.lacks_marker() || has_open_requests(context, &store).await?) {
             ownership.claim(store.markers()).await.map_err(|error| error.to_string())?;
         }
+        check_known(context, &location.url).await?;
         save_in(context, &store).await?;
         // An ancestor's store that has requests of this cluster is marked, so that an older copy of it does not pass for it.
-        if !location.is_recorded(context) && !saved_requests(context, &store).await?.is_empty() {
-            locations::mark(context, &location.url, context.env.node, &store)
-                .await
-                .map_err(|error| error.to_string())?;
+        if !is_recorded && !saved_requests(context, &store).await?.is_empty() {
+            let own = BackupLocation::new(&location.url, context.env.node).ownership(context);
+            own.claim(store.markers()).await.map_err(|error| error.to_string())?;
+            check_known(context, &location.url).await?;
+            locations::record(context, &location.url, context.env.node).await.map_err(|error| error.to_string())?;
         }
         Ok(())
     };
     in_time::<_, String>(context, location, save).await
+}
+
+/// Fails for a store that was detached, which may happen at any point of a visit.
+async fn check_known(context: &NodeContext, url: &BackupStoreUrl) -> Result<(), String> {
+    context.current_cluster().await.map_err(|error| error.to_string())?;
+    let known = locations::all(context).map_err(|error| error.to_string())?;
+    if known.iter().any(|location| location.url == *url) { Ok(()) } else { Err("it was detached".to_owned()) }
 }
 
 /// Also true for a request that was cancelled and is still in the store: a rollback to before the cancellation must show.

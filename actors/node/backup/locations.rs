@@ -240,6 +240,11 @@ pub(super) async fn mark(
     if location.other_writer(context).is_none() {
         location.ownership(context).claim(store.markers()).await?;
     }
+    record(context, url, writer).await
+}
+
+pub(super) async fn record(context: &NodeContext, url: &BackupStoreUrl, writer: NodeId) -> Result<(), OwnershipError> {
+    let location = BackupLocation::new(url, writer);
     let decide = |cluster: Arc<ClusterState>| {
         let is_new = recorded(&cluster).map(|all| all.iter().all(|other| other.value != location));
         ready(is_new.map(|is_new| is_new.then(|| record_command(url, writer))))

@@ -1,5 +1,5 @@
-//! Decides when the leader of the metadata group saves the delete requests. Each backup store has its own task, so that a slow one delays
-//! neither the others nor the requests' erasure.
+//! Decides when the leader of the metadata group saves the delete requests. Each backup store has its own task, so that a slow one does
+//! not delay the others.
 
 use std::pin::pin;
 
@@ -21,8 +21,8 @@ pub(crate) struct DeleteSaver {
     stores: Vec<(BackupLocation, watch::Receiver<Saved>, AbortOnDrop)>,
     /// The time after which every store must be visited again.
     wanted: watch::Sender<Option<Instant>>,
-    /// When the inherited requests are shared again unless these versions change, and the last outcome.
-    shared: Option<(Versions, Instant, Result<(), String>)>,
+    /// The task that passes inherited requests on to the stores that lack them, and its last error.
+    sharing: Option<(watch::Receiver<Option<String>>, AbortOnDrop)>,
 }
 
 /// When a store's last visit began, or why it failed.
@@ -40,6 +40,10 @@ impl DeleteSaver {
         since: Option<Instant>,
     ) -> Result<bool, String> {
         let mut new = locations::all(context).map_err(|error| error.to_string())?;
+        if new.len() != self.stores.len() {
+            let (report, error) = watch::channel(None);
+            self.sharing = Some((error, owner.spawn_task(keep_shared(context.clone(), report))));
+        }
         self.stores.retain(|(location, ..)| new.contains(location));
         new.retain(|location| self.stores.iter().all(|(known, ..)| known != location));
         for location in new {
@@ -51,18 +55,25 @@ impl DeleteSaver {
         self.stores.iter().try_fold(true, |all, (_, saved, _)| Ok(saved.borrow().clone()? >= since && all))
     }
 
-    /// Passes inherited requests on to the stores that lack them. Until that is due again, it repeats the last outcome.
-    pub(crate) async fn share_if_due(&mut self, context: &NodeContext) -> Result<(), String> {
-        let (versions, began) = (versions(context), Instant::now());
-        if let Some((_, _, outcome)) = self.shared.as_ref().filter(|(at, due, _)| *at == versions && began < *due) {
-            return outcome.clone();
-        }
-        let outcome = share_inherited(context).await;
-        // A silent store must not take up the coordinator's time.
-        let retry = limits::BACKUP_DELETES_RETRY.max(began.elapsed() * 10);
-        let pause = if outcome.is_ok() { limits::BACKUP_DELETES_INTERVAL } else { retry };
-        self.shared = Some((versions, Instant::now() + pause, outcome.clone()));
-        outcome
+    pub(crate) fn sharing_error(&self) -> Option<String> {
+        self.sharing.as_ref()?.0.borrow().clone()
+    }
+}
+
+async fn keep_shared(context: NodeContext, report: watch::Sender<Option<String>>) {
+    loop {
+        let visited = versions(&context);
+        let error = share_inherited(&context).await.err();
+        let retries = error.is_some();
+        drop(report.send(error));
+        pause(retries, || versions(&context) != visited).await;
+    }
+}
+
+async fn pause(retries: bool, is_due: impl Fn() -> bool) {
+    let until = Instant::now() + if retries { limits::BACKUP_DELETES_RETRY } else { limits::BACKUP_DELETES_INTERVAL };
+    while Instant::now() < until && !is_due() {
+        sleep(limits::MAINTENANCE_INTERVAL).await;
     }
 }
 
@@ -86,14 +97,8 @@ async fn keep_saved(
         };
         let is_saved = outcome.is_ok();
         drop(report.send(outcome.map(|()| Some(began))));
-        let changed = async {
-            while versions(&context) == visited && !(is_saved && *wanted.borrow() > Some(began)) {
-                sleep(limits::MAINTENANCE_INTERVAL).await;
-            }
-        };
-        let pause =
-            if has_requests && !is_saved { limits::BACKUP_DELETES_RETRY } else { limits::BACKUP_DELETES_INTERVAL };
-        drop(timeout(pause, changed).await);
+        let has_changed = || versions(&context) != visited || is_saved && *wanted.borrow() > Some(began);
+        pause(has_requests && !is_saved, has_changed).await;
     }
 }
 

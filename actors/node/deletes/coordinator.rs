@@ -52,8 +52,7 @@ impl Job for Coordinator {
             drop(self.record_rules(worker, Recorder::Follower).await);
             None
         };
-        let shared = if is_active { self.saver.share_if_due(worker.context()).await } else { Ok(()) };
-        worker.storage.progress.lock().sharing_error = shared.err();
+        worker.storage.progress.lock().sharing_error = self.saver.sharing_error();
         let earlier = std::mem::replace(&mut worker.storage.progress.lock().coordinator_error, error.clone());
         if let Some(error) = error.filter(|error| Some(error) != earlier.as_ref()) {
             tracing::warn!(%error, "cannot advance delete requests or retention rules; will retry");

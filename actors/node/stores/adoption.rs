@@ -50,6 +50,22 @@ fn check_mounted(is_empty: bool, request: &AdoptRequest) -> Outcome {
     )))
 }
 
+/// Fails for a damaged description, unless its loss is accepted.
+async fn read_description(
+    store: &dyn ObjectStore,
+    directory: ClusterId,
+    request: &AdoptRequest,
+) -> Outcome<Option<ClusterDescription>> {
+    let other = Descriptions { store, directory, group: ShardId::METADATA }.read().await;
+    if !request.accept_data_loss && other.as_ref().is_err_and(|error| error.kind() == StoreErrorKind::Corrupt) {
+        return Err(Refused(format!(
+            "the description in {} is damaged, so its shards and delete requests are unknown. To go on, pass --accept-data-loss",
+            request.url
+        )));
+    }
+    Ok(unless_damaged(other)?)
+}
+
 /// Counts the records in a directory's objects from each shard's end on. A listing also finds what no description has.
 async fn records_beyond(store: &dyn ObjectStore, directory: ClusterId, ends: &[u64]) -> Outcome<u64> {
     let lacking = |name: &String| {
@@ -139,14 +155,7 @@ impl StorageHandle {
         let ownership = Ownership::of_tier(&self.context);
         ownership.check_key_ring(&*store, self.shard_dirs(directory.id)).await?;
         let checked = ownership.check(&*store).await;
-        let other = Descriptions { store: &*store, directory: directory.id, group: ShardId::METADATA }.read().await;
-        if !request.accept_data_loss && other.as_ref().is_err_and(|error| error.kind() == StoreErrorKind::Corrupt) {
-            return Err(Refused(format!(
-                "the description in {} is damaged, so its shards and delete requests are unknown. To go on, pass --accept-data-loss",
-                request.url
-            )));
-        }
-        let mut other: Option<ClusterDescription> = unless_damaged(other)?;
+        let mut other = read_description(&*store, directory.id, request).await?;
         let undescribed = match checked {
             _ if rollback::has_original(&self.context, true).await.map_err(|why| Unavailable(why.to_string()))? => {
                 Undescribed::Any
