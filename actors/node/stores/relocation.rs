@@ -77,6 +77,15 @@ async fn check_copied(
     }
 }
 
+fn check_compared(is_accepted: bool, from: &BackupStoreUrl, to: &BackupStoreUrl) -> Outcome {
+    is_accepted.then_some(()).ok_or_else(|| {
+        Refused(format!(
+            "{from} is empty or does not respond, so an object that was copied only in part would go unnoticed. Restore access to it. \
+             If it was renamed or is lost, pass --accept-data-loss, and then verify {to}"
+        ))
+    })
+}
+
 impl StorageHandle {
     /// Fails if the copy missed a rotation of the keys, or if an object that is written to its `dir` appears in the original, which the operator
     /// is about to remove. Returns false if the original does not respond, so that there is nothing to compare.
@@ -225,7 +234,7 @@ impl StorageHandle {
         }
         let location = cluster.catalogue().get::<TierLocation>(TierLocation::NAME)?;
         let Some(location) = location.filter(|location| from.is(&location.value.url)) else {
-            return self.move_backups(&cluster, from, to).await;
+            return self.move_backups(&cluster, from, to, accepts_loss).await;
         };
         // No node changes the tier while its file names another, so the copy stays complete.
         self.check_nodes(
@@ -236,8 +245,9 @@ impl StorageHandle {
         let is_lost = accepts_loss && self.is_tier_lost().await?;
         let (is_compared, leftovers) =
             if is_lost { (false, Vec::new()) } else { self.check_tier_copy(&cluster, to).await? };
+        check_compared(is_compared || accepts_loss, from, to)?;
         if locations::known_urls(&cluster)?.iter().any(|known| from.is(known.as_str())) {
-            match self.move_backups(&cluster, from, to).await {
+            match self.move_backups(&cluster, from, to, accepts_loss).await {
                 // The backups stay at the old URL, so deletes wait until the operator has detached it.
                 Err(Refused(why)) if is_lost => tracing::warn!(%from, %why, "the backups do not move with the tier"),
                 moved => drop(moved?),
@@ -323,7 +333,13 @@ impl StorageHandle {
         Ok(())
     }
 
-    async fn move_backups(&self, cluster: &ClusterState, from: &BackupStoreUrl, to: &BackupStoreUrl) -> Outcome<bool> {
+    async fn move_backups(
+        &self,
+        cluster: &ClusterState,
+        from: &BackupStoreUrl,
+        to: &BackupStoreUrl,
+        accepts_loss: bool,
+    ) -> Outcome<bool> {
         let Some(from) = &locations::known_urls(cluster)?.into_iter().find(|known| from.is(known.as_str())) else {
             return Err(Refused(format!(
                 "the cluster does not use {from}; check its spelling, or whether it has already moved"
@@ -346,6 +362,7 @@ impl StorageHandle {
                 check_copied(original.markers(), (copy.markers(), to), dir, None).await?;
             }
         }
+        check_compared(is_compared || accepts_loss, from, to)?;
         locations::replace(&self.context, from, (&copy, to)).await?;
         Ok(is_compared)
     }

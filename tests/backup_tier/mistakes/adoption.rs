@@ -353,7 +353,10 @@ async fn a_store_that_moves_to_a_url_that_was_used_before_is_told_from_an_empty_
     source.back_up(1, "backups").await;
     for (from, to) in [("backups", "other"), ("other", "backups")] {
         fs::rename(source.path(from), source.path(to)).unwrap();
-        source.change_store(&["move", &url(&source.path(from)), &url(&source.path(to))]).await.unwrap();
+        source
+            .change_store(&["move", &url(&source.path(from)), &url(&source.path(to)), "--accept-data-loss"])
+            .await
+            .unwrap();
     }
     fs::rename(source.path("backups"), source.path("share")).unwrap();
     assert!(source.refused_backup().await.contains("Mount the right one"));
@@ -633,6 +636,22 @@ async fn the_backups_at_the_url_of_the_tier_move_with_it() {
     source.delete_marked().await;
     source.wait_for_request("the request is done", is_done).await;
     assert_eq!(source.restore(&id).await.0, unmarked(&original));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_that_cannot_be_compared_with_its_original_is_used_only_if_the_risk_is_accepted() {
+    let mut source = Source::start(1, "1h").await;
+    let (original, _) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
+    let [tier, new_tier] = ["tier", "new-tier"].map(|name| url(&source.path(name)));
+    source.restart(|_, settings| settings.replace(&tier, &new_tier)).await;
+    for names in [["tier", "new-tier"], ["backups", "new-backups"]] {
+        let [old, new] = names.map(|name| source.path(name));
+        fs::rename(&old, &new).unwrap();
+        let relocate = ["move", &url(&old), &url(&new), "--accept-data-loss"];
+        source.assert_refused(&relocate[..3], "copied only in part").await;
+        source.change_store(&relocate).await.unwrap();
+    }
+    assert_eq!(records_of(&source.world, "api").await, original);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -65,7 +65,7 @@ enum Command {
         /// Path or URL of the copy
         #[arg(value_name = "TO", value_parser = store_argument)]
         to: BackupStoreUrl,
-        /// Go on although the tier is lost and the copy lacks objects; then adopt and repair the copy
+        /// Go on although the original is gone, so that the copy cannot be compared with it. If a tier's copy lacks objects, then adopt and repair it
         #[arg(long)]
         accept_data_loss: bool,
         #[command(flatten)]
@@ -140,7 +140,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
                 serde_json::from_slice(&post_within(TIMEOUT, &nodes, "/api/v1/stores/move", &body).await?)?;
             if moved["compared"] == false {
                 eprintln!(
-                    "warning: {from} is empty or did not respond, so an object that was copied in part went unnoticed"
+                    "warning: {from} is empty or did not respond, so the copy may be incomplete; check it with `millpond tier repair --dry-run` or `millpond backup verify`"
                 );
             }
             say!(
