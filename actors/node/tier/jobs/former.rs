@@ -45,24 +45,27 @@ impl StorageHandle {
         Ok(recoveries.iter().map(Recovery::tier_directory).collect())
     }
 
-    /// Returns the URLs of the copies that recoveries have made, and of the directories in the tier whose clusters have records of the
-    /// same origin, such as an abandoned restore.
-    async fn related_directories(&self, catalogue: &Catalogue) -> Result<Vec<String>, OwnershipError> {
-        let (tier, mut related) = (&self.context.tier, Vec::new());
-        let Some(url) = tier.url() else { return Ok(related) };
+    /// Collects the URLs of the copies that recoveries have made, and of the directories in the tier whose clusters have records of the
+    /// same origin, such as an abandoned restore. It goes on past a description that it cannot read, and fails at the end.
+    async fn find_related(&self, catalogue: &Catalogue, related: &mut Vec<String>) -> Result<(), OwnershipError> {
+        let (tier, mut outcome) = (&self.context.tier, Ok(()));
+        let Some(url) = tier.url() else { return outcome };
         let (store, mut family) = (tier.store().await?, ancestors(catalogue)?);
         family.extend(self.context.state.cluster().current().id());
         for directory in marked_tiers(&*store).await? {
-            let found = described::<ClusterDescription>(&*store, directory, ShardId::METADATA).await;
-            if found.ok().flatten().is_some_and(|other| !other.ancestors.is_disjoint(&family)) {
-                related.push(directory_url(&url, directory));
+            match described::<ClusterDescription>(&*store, directory, ShardId::METADATA).await {
+                Ok(Some(other)) if !other.ancestors.is_disjoint(&family) => {
+                    related.push(directory_url(&url, directory))
+                }
+                Ok(_) => {}
+                Err(error) => outcome = Err(error.into()),
             }
         }
         for directory in self.predecessor_directories()?.into_iter().chain(tier.directory().map(|own| own.id)) {
             let names = store.list(copies_dir(directory)).await?;
             related.extend(names.iter().map(|name| format!("{}/{name}", url.trim_end_matches('/'))));
         }
-        Ok(related)
+        outcome
     }
 
     /// Returns the URLs of the former tiers and of related directories, except those that are known to be empty. Also returns why the tier
@@ -71,13 +74,14 @@ impl StorageHandle {
         &self,
         catalogue: &Catalogue,
     ) -> Result<(BTreeSet<String>, Option<String>), UndecodableObject> {
-        let (mut urls, tier) = (BTreeSet::new(), &self.context.tier);
-        let search =
-            async { tier.unless_silent(limits::STORAGE_REPORT_DEADLINE, self.related_directories(catalogue)).await? };
+        let (mut urls, mut related, tier) = (BTreeSet::new(), Vec::new(), &self.context.tier);
+        let search = async {
+            tier.unless_silent(limits::STORAGE_REPORT_DEADLINE, self.find_related(catalogue, &mut related)).await?
+        };
         let late = |_| Err(tier.no_response(limits::STORE_CHECK_MAX).into());
-        let related = timeout(limits::STORE_CHECK_MAX, search).await.unwrap_or_else(late);
+        let searched = timeout(limits::STORE_CHECK_MAX, search).await.unwrap_or_else(late);
         let mut candidates = FormerTier::urls(catalogue)?;
-        candidates.extend(related.iter().flatten().cloned());
+        candidates.extend(related);
         for former in candidates.into_iter().map(FormerTier::at) {
             let has_objects =
                 async { tier.store().await.ok()?.has_any(self.beside_own(&former)?.to_string()).await.ok() };
@@ -86,7 +90,7 @@ impl StorageHandle {
                 urls.insert(former.url);
             }
         }
-        Ok((urls, related.err().map(|error| error.to_string())))
+        Ok((urls, searched.err().map(|error| error.to_string())))
     }
 
     /// Inherits the delete requests in a predecessor's directory that its recovery could not read. Returns false while it still cannot.
