@@ -1,11 +1,16 @@
 //! `millpond upgrade`: finalizes a rolling upgrade.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use clap::Subcommand;
 use serde_json::json;
 
-use crate::cluster::admin::{cluster, post, print_result};
+use crate::cluster::admin::{cluster, post_within, print_result};
 use crate::commands::ResultArgs;
+
+/// The node first looks for the newest backup in each store, which may be slow to list.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Finish a rolling upgrade once every node runs the new version
 #[derive(Subcommand, Debug)]
@@ -31,7 +36,7 @@ backup stores. To rehearse it on a copy, first give that copy another cluster na
 
 pub(crate) async fn run(command: Command) -> Result<()> {
     let Command::Finish(args) = command;
-    post(&args.nodes, "/api/v1/upgrade/finish", &json!({})).await?;
+    post_within(TIMEOUT, &args.nodes, "/api/v1/upgrade/finish", &json!({})).await?;
     let cluster_version = cluster(&args.nodes).await?.upgrade.newest;
     print_result(
         args.json,
