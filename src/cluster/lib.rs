@@ -15,6 +15,7 @@
 mod apply;
 mod catalogue;
 mod command;
+mod decoy;
 mod describe;
 mod desired;
 mod erasure;
@@ -37,6 +38,7 @@ use serde::{Deserialize, Serialize};
 
 pub use catalogue::{Catalogue, CatalogueValue, ObjectChange, UndecodableObject, Versioned};
 pub use command::{ClusterCommand, ClusterCommandError, ClusterCommandOutcome};
+pub use decoy::Decoy;
 pub use desired::{DesiredMembers, ReplicaAssignment};
 pub use erasure::{ErasureProgress, ReplicaErasure, StorageReport, StorageReports};
 pub use formation::{

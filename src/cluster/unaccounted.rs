@@ -20,7 +20,7 @@ pub struct UnaccountedObjects {
     epoch: u64,
     /// When each bundle's directory, or each unfinished write, was first seen, in nanoseconds since the Unix epoch.
     since: BTreeMap<String, i64>,
-    /// Whether another cluster seems to upload here. Until an adoption, even an erasure then removes only this node's uploads.
+    /// Whether another cluster seems to upload or sweep here. Until an adoption, even an erasure then removes only this node's uploads.
     pub has_original: bool,
     /// The end of the records that an older build has tiered or dropped for this cluster. An original's new bundles reach beyond it.
     inherited_end: Option<Offset>,
@@ -42,6 +42,13 @@ pub struct SweepFacts {
     /// The last offset of each listed bundle that lacks objects, as it does once an original has rewritten it.
     pub incomplete: Vec<Offset>,
     pub now: i64,
+}
+
+impl SweepFacts {
+    /// Returns true if an original may need an object or a bundle's directory, because this cluster has not uploaded it.
+    pub fn is_inherited(&self, name: &str) -> bool {
+        self.may_have_original && !TierEntry::is_tagged(&self.cluster, name)
+    }
 }
 
 impl CatalogueValue for UnaccountedObjects {
@@ -72,15 +79,15 @@ impl UnaccountedObjects {
     #[must_use]
     pub fn observe(&self, objects: &[String], own: &BTreeSet<String>, facts: &SweepFacts) -> Self {
         let SweepFacts { epoch, now, .. } = *facts;
-        let is_untagged = |name: &str| !TierEntry::is_tagged(&facts.cluster, name);
-        let inherited = own.iter().filter(|dir| facts.may_have_original && is_untagged(dir));
+        let inherited = own.iter().filter(|dir| facts.is_inherited(dir));
         let ends = inherited.filter_map(|dir| Some(Offset(TierEntry::last_offset_of(dir)?.0.saturating_add(1))));
         // Only the first look counts what is dropped, because a copy's own retention may drop more.
         let inherited_end = ends.max().max(self.inherited_end.or(facts.may_have_original.then_some(facts.first)));
         let is_foreign = |object: &String| {
             let last = TierEntry::last_offset_of(object);
             let is_rewritten = last.is_some_and(|last| facts.incomplete.contains(&last));
-            facts.end.is_some() && last >= facts.end || is_untagged(object) && (last >= inherited_end || is_rewritten)
+            facts.end.is_some() && last >= facts.end
+                || facts.is_inherited(object) && (last >= inherited_end || is_rewritten)
         };
         // The index is uploaded last.
         let mut whole = objects.iter().filter(|object| object.ends_with("/index-0"));

@@ -1,5 +1,7 @@
 //! The formats of cluster version 7, and that a mixed cluster does not use them.
 
+use std::path::Path;
+
 use crate::harness::{TestCluster, WAIT_TIMEOUT, files, metric, now, repository, wait_until};
 use crate::release::{Release, prepare_node, this_build};
 use crate::{JSON, PUSH};
@@ -177,15 +179,8 @@ async fn an_erasure_in_an_upgraded_copy_spares_the_bundles_of_an_original_that_r
     .await;
     std::fs::rename(&aside, later).unwrap();
     world.run(&["delete", STREAM, "--since", "1d", "--yes", "--node", &node]).await;
-    let await_status = async |text: &str| {
-        wait_until(text, WAIT_TIMEOUT, async || {
-            let listed = world.get(1, "/api/v1/deletes").await.text();
-            if listed.contains(text) { Ok(()) } else { Err(listed) }
-        })
-        .await;
-    };
-    await_status("a cluster that still runs").await;
-    await_status(r#""stage":"hidden""#).await;
+    await_deletes(&world, "a cluster that still runs").await;
+    await_deletes(&world, r#""stage":"hidden""#).await;
 
     // Nor does the copy's own retention remove anything.
     let file = world.path_of("cluster.toml");
@@ -201,6 +196,140 @@ async fn an_erasure_in_an_upgraded_copy_spares_the_bundles_of_an_original_that_r
     assert!(segments.iter().all(|segment| segment.exists()));
     assert!(world.run_failing(&["store", "adopt", &url, "--node", &node]).await.contains("that this cluster lacks"));
     world.run(&["store", "adopt", &url, "--accept-data-loss", "--node", &node]).await;
-    await_status(r#""stage":"done""#).await;
+    await_deletes(&world, r#""stage":"done""#).await;
     assert!(!segments.iter().any(|segment| segment.exists()));
+}
+
+async fn await_deletes(world: &TestCluster, text: &str) {
+    wait_until(text, WAIT_TIMEOUT, async || {
+        let listed = world.get(1, "/api/v1/deletes").await.text();
+        if listed.contains(text) { Ok(()) } else { Err(listed) }
+    })
+    .await;
+}
+
+async fn await_files(dir: &Path, suffix: &str, count: usize) {
+    wait_until(&format!("{count} files end in {suffix}"), WAIT_TIMEOUT, async || {
+        let found = files(dir, suffix);
+        if found.len() == count { Ok(()) } else { Err(format!("{found:?}")) }
+    })
+    .await;
+}
+
+async fn await_removal(file: &Path) {
+    wait_until("the file is removed", WAIT_TIMEOUT, async || {
+        (!file.exists()).then_some(()).ok_or_else(|| file.display().to_string())
+    })
+    .await;
+}
+
+/// Returns a stopped node of 0.2.0 with one tiered record, and a running copy of it that has left its decoy in the tier.
+async fn idle_release_and_upgraded_copy(tier: &Path) -> [TestCluster; 2] {
+    let tables = format!("[tier]\nurl = 'file://{}'\nafter = '1s'\n[deletes]\ngrace = '0s'\n", tier.display());
+    let [mut original, mut copy] =
+        [(); 2].map(|()| TestCluster::prepare_shards(1, 1, "[limits]\nhead_age_max = '1s'\n", &tables));
+    let [from, to] = [&mut original, &mut copy].map(|world| world.cluster.node(1).data.clone());
+    original.cluster.node(1).executable = Release::by_commit("9c04e4d").binary();
+    original.start_all().await;
+    original.store(1, STREAM, &["kept".to_owned()]).await;
+    await_files(tier, "index-0", 1).await;
+    await_files(&from, ".blocks", 0).await;
+    original.cluster.node(1).kill().unwrap();
+    assert!(std::process::Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
+    copy.start_all().await;
+    await_files(tier, "README", 1).await;
+    [original, copy]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
+async fn an_upgraded_copy_notices_an_original_that_writes_neither_markers_nor_bundles() {
+    for (is_finished, is_original_upgraded) in [(false, false), (true, false), (false, true)] {
+        let tier = tempfile::tempdir().unwrap();
+        let [mut original, copy] = idle_release_and_upgraded_copy(tier.path()).await;
+        let (node, url) = (copy.url(1), tier.path().display().to_string());
+        let finish = ["upgrade", "finish", "--node", &node];
+        if is_finished {
+            let first = files(tier.path(), "index-decoy").remove(0);
+            copy.run(&finish).await;
+            await_removal(&first).await;
+        }
+        if is_original_upgraded {
+            this_build().clone_into(&mut original.cluster.node(1).executable);
+        }
+        let decoy = files(tier.path(), "index-decoy").remove(0);
+        // A start stands in for the daily sweep.
+        original.start_all().await;
+        await_removal(&decoy).await;
+        copy.run(&["delete", STREAM, "--since", "1d", "--yes", "--node", &node]).await;
+        await_deletes(&copy, "a cluster that still runs").await;
+        assert_eq!(original.sorted_lines(STREAM).await, ["kept"]);
+
+        original.cluster.node(1).kill().unwrap();
+        copy.run(&finish).await;
+        copy.run(&["store", "adopt", &url, "--node", &node]).await;
+        await_deletes(&copy, r#""stage":"done""#).await;
+        await_files(tier.path(), "README", 0).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
+async fn a_cluster_that_was_rolled_back_to_the_release_does_not_take_itself_for_a_copy() {
+    let tier = tempfile::tempdir().unwrap();
+    let [_, mut world] = idle_release_and_upgraded_copy(tier.path()).await;
+    world.switch_to(1, &Release::by_commit("9c04e4d").binary()).await;
+    await_files(tier.path(), "index-decoy", 0).await;
+    world.switch_to(1, this_build()).await;
+    world.run(&["upgrade", "finish", "--node", &world.url(1)]).await;
+    world.run(&["delete", STREAM, "--since", "1d", "--yes", "--node", &world.url(1)]).await;
+    await_deletes(&world, r#""stage":"done""#).await;
+    await_files(tier.path(), "README", 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
+async fn a_request_that_is_due_stays_hidden_until_an_original_could_have_swept_unless_its_deadline_is_near() {
+    for (deadline, expected) in [("7d", "in case this cluster is a copy"), ("1s", r#""stage":"done""#)] {
+        let tier = tempfile::tempdir().unwrap();
+        let [_, mut world] = idle_release_and_upgraded_copy(tier.path()).await;
+        let (file, node) = (world.path_of("cluster.toml"), world.url(1));
+        let settings = std::fs::read_to_string(&file).unwrap();
+        std::fs::write(&file, settings.replace("grace = '0s'", &format!("grace = '0s'\ndeadline = '{deadline}'")))
+            .unwrap();
+        world.run(&["config", "reload", "--node", &node]).await;
+        // This holds the request up until the restart, which leaves open who has removed the decoy.
+        std::fs::remove_file(files(tier.path(), "index-decoy").remove(0)).unwrap();
+        world.run(&["delete", STREAM, "--since", "1d", "--yes", "--node", &node]).await;
+        world.cluster.node(1).kill().unwrap();
+        std::fs::write(&file, settings.replace("grace = '0s'", "grace = '1h'")).unwrap();
+        world.start_all().await;
+        await_deletes(&world, expected).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
+async fn an_upgraded_copy_with_a_key_begins_no_key_ring_before_an_original_could_have_swept() {
+    let tier = tempfile::tempdir().unwrap();
+    let [_, mut copy] = idle_release_and_upgraded_copy(tier.path()).await;
+    let (key, node) = (copy.path_of("key"), copy.url(1));
+    copy.run(&["key", "generate", &key]).await;
+    copy.cluster.node(1).kill().unwrap();
+    let [cluster_file, node_file] = ["cluster.toml", "node-1.toml"].map(|name| copy.path_of(name));
+    let read = |file| std::fs::read_to_string(file).unwrap();
+    std::fs::write(&cluster_file, read(&cluster_file).replace("grace = '0s'", "grace = '1h'")).unwrap();
+    std::fs::write(&node_file, format!("{}\n[encryption]\nkey_file = {key:?}\n", read(&node_file))).unwrap();
+    copy.start_all().await;
+    let decoy = files(tier.path(), "index-decoy").remove(0);
+    copy.run(&["upgrade", "finish", "--node", &node]).await;
+    await_removal(&decoy).await;
+    wait_until("the tier waits", WAIT_TIMEOUT, async || {
+        let status = copy.get(1, "/api/v1/status").await.text();
+        if status.contains("in case this cluster is a copy") { Ok(()) } else { Err(status) }
+    })
+    .await;
+    assert!(!tier.path().join("keyring").exists());
+    copy.run(&["store", "adopt", &tier.path().display().to_string(), "--node", &node]).await;
+    assert!(tier.path().join("keyring").exists());
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, TryFutureExt as _, try_join_all};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_core::backup::wire::ExtendedRequest;
-use millpond_core::cluster::{NotOwned, SweepFacts, UnaccountedObjects};
+use millpond_core::cluster::{Decoy, NotOwned, SweepFacts, UnaccountedObjects};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::entry::TierEntry;
 use millpond_core::id::{NodeId, ShardId, Term};
@@ -20,7 +20,7 @@ use super::peer;
 use super::store::BackupStoreError;
 use crate::context::NodeContext;
 use crate::metadata::catalogue::CatalogueError;
-use crate::stores::ownership::{Ownership, OwnershipError, check_adopted, sweep_facts};
+use crate::stores::ownership::{Ownership, OwnershipError, UpgradeStage, check_adopted, sweep_facts};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RollbackSign {
@@ -32,6 +32,10 @@ pub(crate) enum RollbackSign {
     Catalogue(#[from] CatalogueError),
     #[error("{0}")]
     Shard(String),
+    #[error(
+        "after an upgrade from 0.2.0, erasure and the start of encryption wait for up to a day, in case this cluster is a copy. If it is not, you may finish the upgrade and run `millpond store adopt {url}`"
+    )]
+    Undecided { url: String },
     #[error("{url} did not respond")]
     Silent { url: String },
     #[error("node {node} does not confirm the backup store {url}: {why}")]
@@ -40,8 +44,8 @@ pub(crate) enum RollbackSign {
 
 type Outcome = Result<(), RollbackSign>;
 
-/// Fails if any store has a sign.
-pub(crate) async fn check(context: &NodeContext, needs_proof: bool) -> Outcome {
+/// Fails if any store has a sign, or if an original has had less than `wait` to give one.
+pub(crate) async fn check(context: &NodeContext, needs_proof: bool, wait: Duration) -> Outcome {
     // Before the upgrade, no store can prove anything, and other nodes may not know the request.
     let is_upgraded = Ownership::of_tier(context).is_supported();
     let needs_proof = needs_proof && is_upgraded;
@@ -70,14 +74,18 @@ pub(crate) async fn check(context: &NodeContext, needs_proof: bool) -> Outcome {
         checks.push(Box::pin(check_backups(context, url, needs_proof)));
     }
     try_join_all(checks).await?;
-    if has_original(context, false).await? {
+    if has_original(context, false, wait).await? {
         return Err(Ownership::of_tier(context).foreign_bundles().into());
     }
     Ok(())
 }
 
-/// Returns true if any shard's directory has a bundle of an original that writes no markers.
-pub(crate) async fn has_original(context: &NodeContext, is_adopting: bool) -> Result<bool, RollbackSign> {
+/// Returns true if any shard's directory shows an upload or a sweep of an original that writes no markers.
+pub(crate) async fn has_original(
+    context: &NodeContext,
+    is_adopting: bool,
+    wait: Duration,
+) -> Result<bool, RollbackSign> {
     let is_used = context.tier.recorded_url().is_some() && context.tier.ignored_url().is_none();
     let Some(directory) = context.tier.directory().filter(|_| is_used) else { return Ok(false) };
     let facts = &sweep_facts(context, directory.id).map_err(CatalogueError::from)?;
@@ -86,18 +94,37 @@ pub(crate) async fn has_original(context: &NodeContext, is_adopting: bool) -> Re
     }
     let shards = || (0..context.state.shards().count()).map(ShardId);
     let listed = |shard| peer::shard_tier(context, shard).map_err(RollbackSign::Shard);
-    let all: Vec<_> = stream::iter(shards())
+    let has_inherited: Vec<bool> = stream::iter(shards())
         .map(listed)
         .buffered(limits::SHARDS as usize)
-        .map_ok(|own| own.bundles)
-        .try_concat()
+        .map_ok(|own| own.bundles.iter().any(|entry| facts.is_inherited(&entry.dir())))
+        .try_collect()
         .await?;
     // An erasure rewrites only listed bundles, and no original needs those that this cluster has uploaded.
-    if !is_adopting && all.iter().all(|entry| TierEntry::is_tagged(&facts.cluster, &entry.dir())) {
+    if !is_adopting && !has_inherited.contains(&true) {
         return Ok(false);
     }
+    let (cluster, now) = (context.current_cluster().await.map_err(CatalogueError::from)?, context.now());
+    let decoy_of = &|shard| {
+        let record = Decoy::of(cluster.catalogue(), directory.id, shard).map_err(CatalogueError::from);
+        record.map(|record| record.map_or(Decoy::unstored(now), |it| it.value.after_start(now, context.state.uptime())))
+    };
+    let may_wait = !wait.is_zero() && UpgradeStage::of(context) != UpgradeStage::Mixed;
+    let undecided = || RollbackSign::Undecided { url: context.tier.url().unwrap_or_default() };
+    for (shard, has_inherited) in shards().zip(has_inherited) {
+        if may_wait && has_inherited && decoy_of(shard)?.time_left(wait, now).is_some() {
+            return Err(undecided());
+        }
+    }
     let shows_original = |shard| async move {
-        let names = context.tier.list(shard).await.map_err(OwnershipError::from)?;
+        let (decoy, names) = (decoy_of(shard)?, context.tier.list(shard).await.map_err(OwnershipError::from)?);
+        let term = context.state.shards().status(shard).map_or(Term(u64::MAX), |status| status.term);
+        if decoy.shows_other(&names, term) {
+            return Ok(true);
+        }
+        if may_wait && decoy.is_doubtful(&names, term) {
+            return Err(undecided());
+        }
         let own = listed(shard).await?;
         let known = UnaccountedObjects::of(context.state.cluster().current().catalogue(), directory.id, shard);
         let TierAudit { orphans, incomplete } = audit(&own.bundles, Term(u64::MAX), names);

@@ -78,14 +78,17 @@ impl NodeContext {
         if is_disputed { own.max(limits::RETENTION_FREE_AFTER) } else { own }
     }
 
+    pub(crate) fn has_older_peer(&self) -> bool {
+        self.state.peers().supported_versions().values().any(|it| *it < ClusterVersion::RECOVERY)
+    }
+
     /// Returns when an older build may last have run, if that was within the wait. It neither records its limits nor holds back others,
     /// and until the upgrade is finished, any start may follow a rollback.
     pub(super) fn older_build_seen(&self) -> Option<i64> {
         if self.state.cluster().version() >= ClusterVersion::RECOVERY {
             return None;
         }
-        let is_mixed = self.state.peers().supported_versions().values().any(|it| *it < ClusterVersion::RECOVERY);
-        let ago = if is_mixed { Duration::ZERO } else { self.state.uptime() };
+        let ago = if self.has_older_peer() { Duration::ZERO } else { self.state.uptime() };
         (ago < self.removal_delay()).then(|| self.now().saturating_sub(nanos(ago)))
     }
 

@@ -4,6 +4,7 @@
 //! Every change names the version that it replaces, so a deposed leader or a concurrent cancellation cannot be overwritten.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use millpond_core::cluster::{ClusterState, StorageReports, Versioned};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
@@ -92,7 +93,10 @@ impl Coordinator {
         self.retain_due(worker, &mut open, now);
         let oldest = open.iter().filter(|request| is_hidden(request)).map(|request| request.value.grace_start()).min();
         let mut outcome = if let Some(oldest) = oldest {
-            self.check_rollback(worker, now.saturating_sub(oldest)).await
+            let uptime = worker.context().state.uptime();
+            let is_urgent = open.iter().any(|it| is_hidden(it) && it.value.is_urgent(now, uptime));
+            open.retain(|it| !is_hidden(it) || it.value.is_urgent(now, uptime) == is_urgent);
+            self.check_rollback(worker, now.saturating_sub(oldest), is_urgent).await
         } else {
             Ok(())
         };
@@ -129,12 +133,13 @@ impl Coordinator {
     }
 
     /// `age` is that of the oldest request that is due, in nanoseconds. Soon after a failure, this only repeats the error.
-    async fn check_rollback(&mut self, worker: &Worker, age: i64) -> Result<(), String> {
+    async fn check_rollback(&mut self, worker: &Worker, age: i64, is_urgent: bool) -> Result<(), String> {
         if self.rollback.as_ref().is_none_or(|(at, _)| at.elapsed() >= limits::BACKUP_DELETES_RETRY) {
             // A rollback begins with a start. For a later request, an outage of a store is no sign of one.
             let grace = worker.context().config().cluster.deletes.grace.0;
             let needs_proof = nanos(worker.context().state.uptime()) < age.max(nanos(grace));
-            let sign = rollback::check(worker.context(), needs_proof).await.err();
+            let wait = if is_urgent { Duration::ZERO } else { grace };
+            let sign = rollback::check(worker.context(), needs_proof, wait).await.err();
             self.rollback = sign.map(|why| (Instant::now(), why.to_string()));
         }
         self.rollback.clone().map_or(Ok(()), |(_, why)| Err(why))

@@ -1,6 +1,7 @@
 //! Makes this cluster the owner of its tier, of a former tier or of a backup store, after checking what the store has and it lacks.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use millpond_api::backup::{AdoptRequest, LaterDeletes};
 use millpond_core::backup::SavedDelete;
@@ -124,7 +125,7 @@ impl StorageHandle {
     pub async fn adopt_store(&self, url: &BackupStoreUrl, request: &AdoptRequest) -> Outcome<Adoption> {
         let cluster = self.current_cluster().await?;
         let hidden = hidden_deletes(&cluster)?;
-        if !hidden.is_empty() && rollback::check(&self.context, true).await.is_err() {
+        if !hidden.is_empty() && rollback::check(&self.context, true, Duration::ZERO).await.is_err() {
             self.renew_grace(&hidden).await?;
         }
         let mut adoption = Adoption::default();
@@ -157,7 +158,10 @@ impl StorageHandle {
         let checked = ownership.check(&*store).await;
         let mut other = read_description(&*store, directory.id, request).await?;
         let undescribed = match checked {
-            _ if rollback::has_original(&self.context, true).await.map_err(|why| Unavailable(why.to_string()))? => {
+            _ if rollback::has_original(&self.context, true, Duration::ZERO)
+                .await
+                .map_err(|why| Unavailable(why.to_string()))? =>
+            {
                 Undescribed::Any
             }
             Err(OwnershipError::NotOwned { why: NotOwned::UsedByCopy | NotOwned::UsedAfterUpgrade, .. }) => {

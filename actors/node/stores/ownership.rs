@@ -22,8 +22,31 @@ const MARKER_TEXT: &[u8] =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TierUse {
     Check,
+    /// A decoy is about to be stored, which needs neither a marker nor a key ring.
+    Decoy,
     /// A bundle is about to be listed, or objects to be removed or repaired.
     Change,
+}
+
+/// How far the upgrade that brings markers is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UpgradeStage {
+    /// A connected node runs an older build.
+    Mixed,
+    Unfinished,
+    Finished,
+}
+
+impl UpgradeStage {
+    pub(crate) fn of(context: &NodeContext) -> Self {
+        if context.state.cluster().version() >= ClusterVersion::RECOVERY {
+            Self::Finished
+        } else if context.has_older_peer() {
+            Self::Mixed
+        } else {
+            Self::Unfinished
+        }
+    }
 }
 
 /// Returns the directory of a cluster's markers in its tier.
@@ -78,7 +101,7 @@ pub enum OwnershipError {
     )]
     Unconfirmed { url: String },
     #[error(
-        "nothing is removed from {url}: it has bundles that this cluster does not recognize, so this may be a copy of a cluster that still runs. Finish any upgrade. Then run `millpond store detach {url}` in a copy, or else `millpond store adopt {url}`"
+        "nothing is removed from {url}: it has bundles that this cluster does not recognize, or another cluster has removed an object there, so this may be a copy of a cluster that still runs. Finish any upgrade. Then run `millpond store detach {url}` in a copy, or else `millpond store adopt {url}`"
     )]
     ForeignBundles { url: String },
     #[error(transparent)]

@@ -19,6 +19,11 @@ pub type StoreFuture<T> = futures_util::future::BoxFuture<'static, Result<T, Sto
 pub trait ObjectStore: Send + Sync + fmt::Debug {
     fn put(&self, name: String, bytes: Bytes) -> StoreFuture<()>;
 
+    /// See [`Store::put_without_enabling_encryption`].
+    fn put_without_enabling_encryption(&self, name: String, bytes: Bytes) -> StoreFuture<()> {
+        self.put(name, bytes)
+    }
+
     fn get(&self, name: String) -> StoreFuture<Bytes>;
 
     /// Returns exactly the requested bytes.

@@ -95,6 +95,11 @@ impl ObjectStore for SystemStore {
         self.threads.run(async move { store.put(&name, bytes).await })
     }
 
+    fn put_without_enabling_encryption(&self, name: String, bytes: Bytes) -> StoreFuture<()> {
+        let store = self.store.clone();
+        self.threads.run(async move { store.put_without_enabling_encryption(&name, bytes).await })
+    }
+
     fn get_range(&self, name: String, range: Range<u64>) -> StoreFuture<Bytes> {
         self.threads.run(ObjectStore::get_range(&self.store, name, range))
     }

@@ -7,127 +7,23 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use millpond_core::cluster::{ClusterCommand, NotOwned, SweepFacts, UnaccountedObjects};
+use millpond_core::cluster::{ClusterCommand, Decoy, SweepFacts, UnaccountedObjects};
 use millpond_core::entry::{RaftPosition, TierEntry};
-use millpond_core::id::{ClusterId, ShardId};
+use millpond_core::id::ShardId;
 use millpond_core::limits;
 use millpond_core::query::ShardView;
 use millpond_core::recovery::description::ShardDescription;
 use millpond_core::storage::segment_list::ListEntry;
-use millpond_core::storage::tier;
+use millpond_core::storage::tier::{self, TierAudit};
 use tokio::time::Instant;
 
+use super::decoy::{ShardDecoy, Verdict};
 use super::describer::Destination;
 use crate::backup::locations::check_name;
-use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::metadata::catalogue::change_catalogue;
-use crate::stores::ownership::{Ownership, OwnershipError, TierUse, check_adopted, sweep_facts};
-
-/// How many of each shard's bundles are looked for in a store without markers.
-const BUNDLES_EXPECTED: usize = 3;
-
-impl StorageHandle {
-    /// Returns the cluster's directory in the tier, unless the settings alone forbid changing it.
-    pub(crate) fn writable_directory(&self) -> Result<ClusterId, JobError> {
-        let tier = &self.context.tier;
-        if let Some(other) = tier.ignored_url() {
-            let url = tier.url().unwrap_or_default();
-            return Err(JobError::failed(format!(
-                "nothing is changed in the tier while the cluster file names {other}. If you copied the objects there, run `millpond \
-                 store move {url} {other}`. In a copy of the cluster, run `millpond store detach {url}`. Otherwise set `tier.url` back"
-            )));
-        }
-        let directory = tier.directory().ok_or_else(|| JobError::waiting("the cluster has not formed"))?;
-        check_adopted(&self.context).map_err(JobError::failed)?;
-        Ok(directory.id)
-    }
-
-    /// Fails unless this cluster owns the tier. It is claimed only once its URL is recorded, so that a wrong one can be corrected until then.
-    pub(crate) async fn own_tier(&self, usage: TierUse) -> Result<(), JobError> {
-        let (context, tier) = (&self.context, &self.context.tier);
-        let directory = self.writable_directory()?;
-        let ownership = Ownership::of_tier(context);
-        let attempt = async {
-            if ownership.is_unclaimed() && self.has_lost_every_object().await? {
-                return Err(ownership.refusal(NotOwned::Unmarked));
-            }
-            let claims = tier.recorded_url().is_some() && (usage == TierUse::Change || ownership.lacks_marker());
-            let store = tier.store().await?;
-            ownership.check_encryption(&*store).await?;
-            ownership.check_key_ring(&*store, self.shard_dirs(directory)).await?;
-            if !claims {
-                return ownership.check(&*store).await;
-            }
-            ownership.claim(&*store).await?;
-            if ownership.is_supported() {
-                self.progress.lock().first_claim.get_or_insert_with(Instant::now);
-            }
-            Ok(())
-        };
-        tier.unless_silent(limits::TIER_REQUEST_DEADLINE, attempt).await?.map_err(|error| match error {
-            OwnershipError::Store(error) => {
-                tier.note_failure(&error);
-                JobError::Store(error)
-            }
-            OwnershipError::Catalogue(_) | OwnershipError::Unreachable(_) => JobError::waiting(error),
-            OwnershipError::NotOwned { .. }
-            | OwnershipError::Plaintext { .. }
-            | OwnershipError::ForeignBundles { .. }
-            | OwnershipError::Renamed { .. }
-            | OwnershipError::Unconfirmed { .. }
-            | OwnershipError::Undecodable(_) => JobError::failed(error),
-        })
-    }
-
-    pub(crate) fn shard_dirs(&self, directory: ClusterId) -> Vec<String> {
-        let shards = (0..self.context.state.shards().count()).map(ShardId);
-        shards.map(|shard| format!("{directory}/{}", tier::shard_prefix(shard))).collect()
-    }
-
-    /// Recognizes an empty mount point in place of a tier from before cluster version 11, which has no marker. A recovered
-    /// cluster has no objects until a repair has copied them, but its predecessor has.
-    pub(crate) async fn has_lost_every_object(&self) -> Result<bool, OwnershipError> {
-        let mut tiered = self.context.state.shards().statuses();
-        tiered.retain(|status| status.tiered_segments > 0);
-        for status in &tiered {
-            if !self.context.tier.list(status.shard).await?.is_empty() {
-                return Ok(false);
-            }
-        }
-        let predecessors = self.predecessor_directories()?;
-        for directory in predecessors.iter().filter(|_| !tiered.is_empty()) {
-            if self.context.tier.store().await?.has_any(directory.to_string()).await? {
-                return Ok(false);
-            }
-        }
-        Ok(!tiered.is_empty())
-    }
-}
-
-impl Worker {
-    /// Like [`StorageHandle::own_tier`]. Before cluster version 11 there is no marker, so the store must have some of the oldest bundles.
-    pub(super) async fn own_tier(&self, usage: TierUse) -> Result<(), JobError> {
-        self.storage.own_tier(usage).await?;
-        if Ownership::of_tier(self.context()).is_supported() {
-            return Ok(());
-        }
-        let mut is_expected = false;
-        for shard in self.serving_shards() {
-            let Ok(view) = self.view(shard).await else { continue };
-            for entry in tier_of(&view).iter().take(BUNDLES_EXPECTED) {
-                if self.context().tier.has_any(shard, &entry.dir()).await? {
-                    return Ok(());
-                }
-                is_expected = true;
-            }
-        }
-        let why = "nothing is changed in the tier: it lacks what this cluster stored there, so it may be the wrong one. Mount the right \
-                   one. If this is the right one, run `millpond tier repair`";
-        if is_expected { Err(JobError::failed(why)) } else { Ok(()) }
-    }
-}
+use crate::stores::ownership::{Ownership, TierUse, UpgradeStage, sweep_facts};
 
 /// The sweeps of one shard, since this node began to lead it.
 #[derive(Debug)]
@@ -143,11 +39,13 @@ pub(super) struct Sweeper {
     kept_for: Option<Duration>,
     /// Whether the last sweep saw signs of an original that writes no markers.
     pub(super) has_original: bool,
+    /// How far the upgrade was at the last sweep, if that saw objects of 0.2.0 in a tier that was never adopted.
+    watched_in: Option<UpgradeStage>,
     /// The bundles that were last published.
     described: Option<(Destination, Vec<TierEntry>)>,
 }
 
-fn tier_of(view: &ShardView) -> Vec<TierEntry> {
+pub(super) fn tier_of(view: &ShardView) -> Vec<TierEntry> {
     view.segments.iter().map_while(ListEntry::tiered).map(|tiered| tiered.entry).collect()
 }
 
@@ -155,7 +53,16 @@ impl Sweeper {
     pub(crate) fn new() -> Self {
         let (due_at, unsettled_until) = (Instant::now(), Instant::now() + limits::TIER_REQUEST_DEADLINE);
         let (listed, held) = Default::default();
-        Self { due_at, unsettled_until, listed, held, kept_for: None, has_original: false, described: None }
+        Self {
+            due_at,
+            unsettled_until,
+            listed,
+            held,
+            kept_for: None,
+            has_original: false,
+            watched_in: None,
+            described: None,
+        }
     }
 
     pub(super) fn note_upload(&mut self, outcome: &Result<TierEntry, JobError>) {
@@ -185,8 +92,10 @@ impl Sweeper {
         let is_known_lost =
             worker.storage.progress.lock().tiers.get(&shard).is_some_and(|status| status.missing_objects > 0);
         let is_shorter = self.kept_for.is_some_and(|delay| worker.context().removal_delay() < delay);
-        let is_adopted = self.has_original && Ownership::of_tier(worker.context()).epoch() > 0;
-        let is_changed = has_orphans || is_shorter || is_adopted;
+        let is_adopted =
+            (self.has_original || self.watched_in.is_some()) && Ownership::of_tier(worker.context()).epoch() > 0;
+        let is_upgraded = self.watched_in.is_some_and(|stage| stage != UpgradeStage::of(worker.context()));
+        let is_changed = has_orphans || is_shorter || is_adopted || is_upgraded;
         if is_changed || is_purging || worker.context().tier.take_suspect(shard) && !is_known_lost {
             self.due_at = Instant::now();
         }
@@ -240,29 +149,36 @@ impl Sweeper {
 
     /// Lists the shard's objects, reports the missing ones, and removes the orphans that are due.
     async fn sweep(&mut self, worker: &Worker, shard: ShardId, is_purging: bool) -> Result<(), JobError> {
-        let (store, delay) = (&worker.context().tier, worker.context().removal_delay());
-        // The permit keeps this node from uploading between the view and the listing.
-        let permit = worker.permit().await;
-        let (barrier, view) = worker.leader_view(shard).await?;
-        let (tier, is_settled) = (tier_of(&view), Instant::now() >= self.unsettled_until);
-        let objects = store.list(shard).await?;
-        let uploads = worker.storage.progress.lock().uploads.get(&shard).cloned().unwrap_or_default();
-        // If this node still leads after the listing, the uploads of later terms are from before a rollback or an attachment.
-        let latest = objects.iter().filter_map(|name| TierEntry::term_of(name.split_once('/')?.0)).max();
-        let term = match latest.filter(|latest| *latest > barrier.term) {
-            Some(latest) if worker.leader_view(shard).await?.0.term == barrier.term => latest,
-            Some(_) | None => barrier.term,
-        };
-        drop(permit);
-        let audit = tier::audit(&tier, term, objects);
-        let missing = report_missing(worker, shard, &audit.incomplete).await?;
+        let (context, is_settled) = (worker.context(), Instant::now() >= self.unsettled_until);
+        let directory = context.tier.directory().ok_or_else(|| JobError::waiting("the cluster has not formed"))?.id;
+        let (delay, read_facts) =
+            (context.removal_delay(), || sweep_facts(context, directory).map_err(JobError::failed));
+        let decoy = ShardDecoy::read(worker, directory, shard, &read_facts()?).await?;
+        let Listing { barrier, view, audit, uploads, decoy_objects } = list(worker, shard).await?;
+        let (tier, missing) = (tier_of(&view), report_missing(worker, shard, &audit.incomplete).await?);
+
+        let mut facts = read_facts()?;
+        let names = tier.iter().map(TierEntry::dir).chain(audit.orphans.iter().cloned());
+        let inherited = names.filter(|name| facts.is_inherited(name)).count();
+        let verdict =
+            if inherited > 0 { decoy.watch(barrier.term, &decoy_objects, &facts).await? } else { Verdict::default() };
+        facts.has_original |= verdict.has_original;
+        self.watched_in = (inherited > 0).then_some(decoy.stage);
+        // That check waits for the decoys of all shards, whose sweeps a failure here would put off.
+        if !is_purging && tier.starts_with(&self.listed) && worker.storage.check_new_key_ring(directory).await.is_err()
+        {
+            self.due_at = Instant::now() + limits::TIER_OWNER_INTERVAL;
+            return Ok(());
+        }
 
         let listed = self.listed.iter().map(TierEntry::dir);
         let own: BTreeSet<String> = listed.chain(self.held.iter().cloned()).chain(uploads.iter().cloned()).collect();
-        let held_until = Self::hold(worker, &view, &audit.orphans, is_purging);
+        // An erasure has waited for the decoy before it began.
+        let held_until =
+            Self::hold(worker, &view, &audit.orphans, is_purging).max(verdict.held_until.filter(|_| !is_purging));
         let is_own = |name: &String| own.contains(dir_of(name));
         let (mut due, mut kept): (Vec<_>, Vec<_>) = audit.orphans.into_iter().partition(is_own);
-        let (waits, record) = observe(worker, &view, &kept, &own, &audit.incomplete)?;
+        let (waits, record) = observe(worker, &view, facts.clone(), &kept, &own, &audit.incomplete)?;
         // A new leader does not know which orphans the last one has held.
         if is_purging {
             due.append(&mut kept);
@@ -271,7 +187,7 @@ impl Sweeper {
         kept.extend(due.extract_if(.., |name| waits.has_original && !is_upload(name)));
         let held = due.extract_if(.., |name| held_until.is_some() && !is_upload(name));
         let held: BTreeSet<String> = held.map(|name| dir_of(&name).to_owned()).collect();
-        let removal_time = worker.context().removal_time();
+        let removal_time = context.removal_time();
         let time_left = |name: &String| waits.time_left(name, delay, removal_time);
         due.extend(kept.extract_if(.., |name| time_left(name) == Some(Duration::ZERO)));
         report_unaccounted(worker, shard, &kept);
@@ -280,11 +196,15 @@ impl Sweeper {
         worker.own_tier(if due.is_empty() && held.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
         // No wait begins in a store that is not this cluster's.
         if let Some(record) = record {
-            change_catalogue(worker.context(), record).await.map_err(JobError::waiting)?;
+            change_catalogue(context, record).await.map_err(JobError::waiting)?;
         }
         if !due.is_empty() {
             remove(worker, shard, &due, is_purging).await?;
         }
+        if inherited == 0 {
+            decoy.retire(&decoy_objects).await?;
+        }
+        let may_retire = inherited > 0 && inherited == due.iter().filter(|name| facts.is_inherited(name)).count();
         if is_settled && Self::notice(worker).is_none() {
             worker.storage.progress.lock().uploads.entry(shard).or_default().drain(..uploads.len());
         }
@@ -293,20 +213,47 @@ impl Sweeper {
             kept.iter().map(|name| Instant::now() + time_left(name).unwrap_or(delay.max(limits::TIER_OWNER_INTERVAL)));
         let sooner = sooner.chain((!is_settled).then_some(self.unsettled_until));
         let sooner = sooner.chain(held_until.filter(|_| !held.is_empty()));
-        self.due_at = sooner.fold(Instant::now() + interval, Instant::min);
+        let sooner = sooner.chain(verdict.is_missing.then(|| Instant::now() + limits::TIER_OWNER_INTERVAL));
+        self.due_at = sooner.chain(may_retire.then(Instant::now)).fold(Instant::now() + interval, Instant::min);
         self.kept_for = (!kept.is_empty() || !held.is_empty()).then_some(delay);
         self.has_original = waits.has_original;
         (self.listed, self.held) = (tier, held);
-        if is_purging && !kept.is_empty() {
+        if is_purging { self.check_purged(worker, &kept) } else { Ok(()) }
+    }
+
+    fn check_purged(&self, worker: &Worker, kept: &[String]) -> Result<(), JobError> {
+        if !kept.is_empty() {
             return Err(JobError::failed(Ownership::of_tier(worker.context()).foreign_bundles()));
         }
-        if is_purging && !self.held.is_empty() {
-            return Err(JobError::waiting(
-                "old bundles stay for ten minutes after a start, in case this cluster is a copy",
-            ));
-        }
-        Ok(())
+        let why = "old bundles stay for ten minutes after a start, in case this cluster is a copy";
+        if self.held.is_empty() { Ok(()) } else { Err(JobError::waiting(why)) }
     }
+}
+
+/// A shard's objects, compared with what its leader knew just before.
+struct Listing {
+    barrier: RaftPosition,
+    view: ShardView,
+    audit: TierAudit,
+    /// The directories that this node has uploaded to.
+    uploads: Vec<String>,
+    decoy_objects: Vec<String>,
+}
+
+async fn list(worker: &Worker, shard: ShardId) -> Result<Listing, JobError> {
+    // The permit keeps this node from uploading between the view and the listing.
+    let _permit = worker.permit().await;
+    let (barrier, view) = worker.leader_view(shard).await?;
+    let objects = worker.context().tier.list(shard).await?;
+    let uploads = worker.storage.progress.lock().uploads.get(&shard).cloned().unwrap_or_default();
+    // If this node still leads after the listing, the uploads of later terms are from before a rollback or an attachment.
+    let latest = objects.iter().filter_map(|name| TierEntry::term_of(name.split_once('/')?.0)).max();
+    let term = match latest.filter(|latest| *latest > barrier.term) {
+        Some(latest) if worker.leader_view(shard).await?.0.term == barrier.term => latest,
+        Some(_) | None => barrier.term,
+    };
+    let (decoy_objects, objects) = Decoy::partition(objects);
+    Ok(Listing { barrier, audit: tier::audit(&tier_of(&view), term, objects), view, uploads, decoy_objects })
 }
 
 async fn remove(worker: &Worker, shard: ShardId, objects: &[String], is_purging: bool) -> Result<(), JobError> {
@@ -335,18 +282,14 @@ fn dir_of(object: &str) -> &str {
 fn observe(
     worker: &Worker,
     view: &ShardView,
+    facts: SweepFacts,
     objects: &[String],
     own: &BTreeSet<String>,
     incomplete: &[(TierEntry, u64)],
 ) -> Result<(UnaccountedObjects, Option<ClusterCommand>), JobError> {
     let (context, directory) = (worker.context(), worker.storage.writable_directory()?);
     let incomplete = incomplete.iter().map(|(entry, _)| entry.bundle.span.to).collect();
-    let facts = SweepFacts {
-        first: view.first,
-        end: Some(view.end),
-        incomplete,
-        ..sweep_facts(context, directory).map_err(JobError::failed)?
-    };
+    let facts = SweepFacts { first: view.first, end: Some(view.end), incomplete, ..facts };
     let cluster = context.state.cluster().current();
     let name = UnaccountedObjects::name(directory, view.shard);
     let recorded = UnaccountedObjects::of(cluster.catalogue(), directory, view.shard).map_err(JobError::failed)?;

@@ -1,0 +1,149 @@
+//! The checks that precede every change to the tier.
+
+use std::time::Duration;
+
+use millpond_core::cluster::NotOwned;
+use millpond_core::id::{ClusterId, ShardId};
+use millpond_core::limits;
+use millpond_core::storage::tier;
+use tokio::time::Instant;
+
+use super::sweep::tier_of;
+use crate::backup::rollback::has_original;
+use crate::maintenance::StorageHandle;
+use crate::maintenance::job::{JobError, Worker};
+use crate::stores::ownership::{Ownership, OwnershipError, TierUse, check_adopted, sweep_facts};
+
+/// How many of each shard's bundles are looked for in a store without markers.
+const BUNDLES_EXPECTED: usize = 3;
+
+impl StorageHandle {
+    /// Returns the cluster's directory in the tier, unless the settings alone forbid changing it.
+    pub(crate) fn writable_directory(&self) -> Result<ClusterId, JobError> {
+        let tier = &self.context.tier;
+        if let Some(other) = tier.ignored_url() {
+            let url = tier.url().unwrap_or_default();
+            return Err(JobError::failed(format!(
+                "nothing is changed in the tier while the cluster file names {other}. If you copied the objects there, run `millpond \
+                 store move {url} {other}`. In a copy of the cluster, run `millpond store detach {url}`. Otherwise set `tier.url` back"
+            )));
+        }
+        let directory = tier.directory().ok_or_else(|| JobError::waiting("the cluster has not formed"))?;
+        check_adopted(&self.context).map_err(JobError::failed)?;
+        Ok(directory.id)
+    }
+
+    /// Fails unless this cluster owns the tier. It is claimed only once its URL is recorded, so that a wrong one can be corrected until then.
+    pub(crate) async fn own_tier(&self, usage: TierUse) -> Result<(), JobError> {
+        if usage != TierUse::Decoy {
+            self.check_new_key_ring(self.writable_directory()?).await?;
+        }
+        self.check_claim(usage).await
+    }
+
+    async fn check_claim(&self, usage: TierUse) -> Result<(), JobError> {
+        let (context, tier) = (&self.context, &self.context.tier);
+        let directory = self.writable_directory()?;
+        let ownership = Ownership::of_tier(context);
+        let attempt = async {
+            if ownership.is_unclaimed() && self.has_lost_every_object().await? {
+                return Err(ownership.refusal(NotOwned::Unmarked));
+            }
+            let claims = tier.recorded_url().is_some() && (usage == TierUse::Change || ownership.lacks_marker());
+            let store = tier.store().await?;
+            ownership.check_encryption(&*store).await?;
+            ownership.check_key_ring(&*store, self.shard_dirs(directory)).await?;
+            if !claims || usage == TierUse::Decoy {
+                return ownership.check(&*store).await;
+            }
+            ownership.claim(&*store).await?;
+            if ownership.is_supported() {
+                self.progress.lock().first_claim.get_or_insert_with(Instant::now);
+            }
+            Ok(())
+        };
+        tier.unless_silent(limits::TIER_REQUEST_DEADLINE, attempt).await?.map_err(|error| match error {
+            OwnershipError::Store(error) => {
+                tier.note_failure(&error);
+                JobError::Store(error)
+            }
+            OwnershipError::Catalogue(_) | OwnershipError::Unreachable(_) => JobError::waiting(error),
+            OwnershipError::NotOwned { .. }
+            | OwnershipError::Plaintext { .. }
+            | OwnershipError::ForeignBundles { .. }
+            | OwnershipError::Renamed { .. }
+            | OwnershipError::Unconfirmed { .. }
+            | OwnershipError::Undecodable(_) => JobError::failed(error),
+        })
+    }
+
+    /// Fails if the next write would begin a key ring, which locks out an original that writes no markers, and there may be one.
+    pub(super) async fn check_new_key_ring(&self, directory: ClusterId) -> Result<(), JobError> {
+        let (context, config) = (&self.context, self.context.config());
+        if config.node.encryption.key_file.is_none()
+            || !sweep_facts(context, directory).map_err(JobError::failed)?.may_have_original
+        {
+            return Ok(());
+        }
+        let (store, ownership) = (context.tier.store().await?, Ownership::of_tier(context));
+        if !context.tier.listed_in_time(store.check_keys()).await?.is_empty() {
+            return Ok(());
+        }
+        // The erasure has had its wait, and must not miss its deadline.
+        let is_erasing =
+            context.state.deletes().active().is_ok_and(|it| !it.erasing.is_empty() || !it.purging.is_empty());
+        let wait =
+            if is_erasing { Duration::ZERO } else { context.removal_delay().min(config.cluster.deletes.grace.0) };
+        // A ring that is lost, or an empty mount point, has a better message.
+        self.check_claim(TierUse::Decoy).await?;
+        let is_shared = has_original(context, false, wait).await.map_err(JobError::failed)?;
+        if is_shared { Err(JobError::failed(ownership.foreign_bundles())) } else { Ok(()) }
+    }
+
+    pub(crate) fn shard_dirs(&self, directory: ClusterId) -> Vec<String> {
+        let shards = (0..self.context.state.shards().count()).map(ShardId);
+        shards.map(|shard| format!("{directory}/{}", tier::shard_prefix(shard))).collect()
+    }
+
+    /// Recognizes an empty mount point in place of a tier from before cluster version 11, which has no marker. A recovered
+    /// cluster has no objects until a repair has copied them, but its predecessor has.
+    pub(crate) async fn has_lost_every_object(&self) -> Result<bool, OwnershipError> {
+        let mut tiered = self.context.state.shards().statuses();
+        tiered.retain(|status| status.tiered_segments > 0);
+        for status in &tiered {
+            if !self.context.tier.list(status.shard).await?.is_empty() {
+                return Ok(false);
+            }
+        }
+        let predecessors = self.predecessor_directories()?;
+        for directory in predecessors.iter().filter(|_| !tiered.is_empty()) {
+            if self.context.tier.store().await?.has_any(directory.to_string()).await? {
+                return Ok(false);
+            }
+        }
+        Ok(!tiered.is_empty())
+    }
+}
+
+impl Worker {
+    /// Like [`StorageHandle::own_tier`]. Before cluster version 11 there is no marker, so the store must have some of the oldest bundles.
+    pub(super) async fn own_tier(&self, usage: TierUse) -> Result<(), JobError> {
+        self.storage.own_tier(usage).await?;
+        if Ownership::of_tier(self.context()).is_supported() {
+            return Ok(());
+        }
+        let mut is_expected = false;
+        for shard in self.serving_shards() {
+            let Ok(view) = self.view(shard).await else { continue };
+            for entry in tier_of(&view).iter().take(BUNDLES_EXPECTED) {
+                if self.context().tier.has_any(shard, &entry.dir()).await? {
+                    return Ok(());
+                }
+                is_expected = true;
+            }
+        }
+        let why = "nothing is changed in the tier: it lacks what this cluster stored there, so it may be the wrong one. Mount the right \
+                   one. If this is the right one, run `millpond tier repair`";
+        if is_expected { Err(JobError::failed(why)) } else { Ok(()) }
+    }
+}
