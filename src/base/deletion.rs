@@ -114,36 +114,4 @@ impl DeleteRequest {
     pub fn is_overdue(&self, now: i64) -> bool {
         !self.is_done() && now > self.deadline
     }
-
-    /// Returns true once half of the time between the grace period and the deadline has passed. A node that started even later may be
-    /// an old copy, so it counts that half from its start.
-    pub fn is_urgent(&self, now: i64, uptime: Duration) -> bool {
-        let (half, uptime) = (self.deadline.saturating_sub(self.erase_at) / 2, nanos(uptime));
-        let since_halfway = now.saturating_sub(self.erase_at.saturating_add(half));
-        since_halfway >= 0 && uptime >= since_halfway.min(half)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_request_is_urgent_halfway_to_its_deadline_unless_the_node_started_after_that() {
-        let (tenant, requested_by, stage) = (String::new(), String::new(), DeleteStage::Done { at: 0 });
-        let request = DeleteRequest {
-            tenant,
-            requested_by,
-            start: 0,
-            end: 0,
-            created: 0,
-            erase_at: 10,
-            deadline: 70,
-            stage,
-            renewed: None,
-        };
-        for (now, uptime, expected) in [(39, 99, false), (41, 2, true), (500, 29, false), (500, 30, true)] {
-            assert_eq!(request.is_urgent(now, Duration::from_nanos(uptime)), expected, "{now} {uptime}");
-        }
-    }
 }

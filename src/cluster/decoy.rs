@@ -4,8 +4,10 @@
 //! beside the bundles that it has inherited, with a note that 0.2.0 ignores. No accident removes just the former. Later builds remove
 //! each other's decoys too, because they write no markers until the upgrade is finished.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use millpond_base::deletion::DeleteRequest;
 use millpond_base::id::{ClusterId, ShardId, Term};
 use millpond_base::limits::TIER_SWEEP_INTERVAL;
 use millpond_base::time::nanos;
@@ -74,9 +76,9 @@ impl Decoy {
         self.objects().map(|name| names.contains(&name)) == [false, true]
     }
 
-    /// Returns true if the decoy of an earlier term is gone, so that the leader of `term` will restart the wait.
+    /// Returns true if the decoy was never stored, or is of an earlier term and gone, so that the leader of `term` will restart the wait.
     pub fn is_doubtful(&self, names: &[String], term: Term) -> bool {
-        self.trusted_through.is_some() && !self.is_trusted(term) && !names.contains(&self.objects()[0])
+        !self.is_trusted(term) && !names.contains(&self.objects()[0])
     }
 
     /// Restarts the wait at the start of a node, which may be a copy's, unless the cluster wrote markers when it stored the decoy.
@@ -113,8 +115,38 @@ impl Decoy {
     }
 }
 
+/// When each delete request began to wait for the decoys, by its id. Restarts renew the decoys' wait, so this bounds it. The request's own
+/// times cannot, because they may have passed when a copy is started.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ErasureWaits(BTreeMap<String, i64>);
+
+impl CatalogueValue for ErasureWaits {
+    const KIND: &'static str = "erasure-waits";
+}
+
+impl ErasureWaits {
+    pub const NAME: &str = "decoys";
+
+    /// Returns the waits of the requests that are `due`, of which the new ones begin now, and the earlier ones that `is_open` accepts.
+    #[must_use]
+    pub fn observe<'a>(&self, due: impl Iterator<Item = &'a String>, is_open: impl Fn(&str) -> bool, now: i64) -> Self {
+        let earlier = self.0.iter().filter(|(id, _)| is_open(id)).map(|(id, since)| (id.clone(), now.min(*since)));
+        Self(due.map(|id| (id.clone(), now)).chain(earlier).collect())
+    }
+
+    /// Returns true once a request has waited for half of the time that was left until its deadline. Where the settings leave room for
+    /// a sweep, it waits for one even if the cluster was down until the deadline.
+    pub fn is_over(&self, id: &str, request: &DeleteRequest, grace: Duration, now: i64) -> bool {
+        let half_from = |time: i64| request.deadline.saturating_sub(time) / 2;
+        let least = nanos(grace.min(TIER_SWEEP_INTERVAL)).min(half_from(request.erase_at));
+        self.0.get(id).is_some_and(|since| now.saturating_sub(*since) >= half_from(*since).max(least))
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use millpond_base::deletion::DeleteStage;
+
     use super::*;
 
     fn stored(now: i64) -> Decoy {
@@ -148,6 +180,30 @@ mod tests {
         let left =
             |decoy: Decoy| decoy.after_start(100, Duration::from_nanos(3)).time_left(Duration::from_nanos(10), 100);
         assert_eq!([left(stored(0)), left(finished)], [Some(Duration::from_nanos(7)), None]);
+    }
+
+    #[test]
+    fn an_erasure_waits_for_half_of_the_time_that_was_left_and_at_least_for_one_sweep() {
+        let (tenant, requested_by, stage) = (String::new(), String::new(), DeleteStage::Done { at: 0 });
+        let request = DeleteRequest {
+            tenant,
+            requested_by,
+            start: 0,
+            end: 0,
+            created: 0,
+            erase_at: 10,
+            deadline: 70,
+            stage,
+            renewed: None,
+        };
+        let observe = |waits: ErasureWaits, now| waits.observe([String::new()].iter(), |_| true, now);
+        for (since, end) in [(10, 40), (38, 54), (500, 510)] {
+            let waits = observe(observe(ErasureWaits::default(), since), end - 1);
+            assert_eq!(
+                [end - 1, end].map(|now| waits.is_over("", &request, Duration::from_nanos(10), now)),
+                [false, true]
+            );
+        }
     }
 
     #[test]

@@ -38,7 +38,7 @@ use serde::{Deserialize, Serialize};
 
 pub use catalogue::{Catalogue, CatalogueValue, ObjectChange, UndecodableObject, Versioned};
 pub use command::{ClusterCommand, ClusterCommandError, ClusterCommandOutcome};
-pub use decoy::Decoy;
+pub use decoy::{Decoy, ErasureWaits};
 pub use desired::{DesiredMembers, ReplicaAssignment};
 pub use erasure::{ErasureProgress, ReplicaErasure, StorageReport, StorageReports};
 pub use formation::{

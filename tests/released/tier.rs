@@ -329,6 +329,17 @@ async fn an_upgraded_copy_with_a_key_begins_no_key_ring_before_an_original_could
         if status.contains("in case this cluster is a copy") { Ok(()) } else { Err(status) }
     })
     .await;
+    // Bundles that the copy has dropped are still the original's.
+    std::fs::write(&cluster_file, read(&cluster_file) + "[retention]\nage = '1s'\n").unwrap();
+    copy.run(&["config", "reload", "--node", &node]).await;
+    copy.end_waits(1).await;
+    wait_until("the bundle is dropped", WAIT_TIMEOUT, async || {
+        let listed = copy.get(1, "/api/v1/shards/0/tier").await.text();
+        if listed.contains(r#""bundles":[]"#) { Ok(()) } else { Err(listed) }
+    })
+    .await;
+    let refusal = copy.run_failing(&["backup", "run", &tier.path().display().to_string(), "--node", &node]).await;
+    assert!(refusal.contains("in case this cluster is a copy"), "{refusal}");
     assert!(!tier.path().join("keyring").exists());
     copy.run(&["store", "adopt", &tier.path().display().to_string(), "--node", &node]).await;
     assert!(tier.path().join("keyring").exists());

@@ -23,7 +23,7 @@ use crate::metadata::catalogue::CatalogueError;
 use crate::stores::ownership::{Ownership, OwnershipError, UpgradeStage, check_adopted, sweep_facts};
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RollbackSign {
+pub enum RollbackSign {
     #[error(transparent)]
     Ownership(#[from] OwnershipError),
     #[error(transparent)]
@@ -74,6 +74,10 @@ pub(crate) async fn check(context: &NodeContext, needs_proof: bool, wait: Durati
         checks.push(Box::pin(check_backups(context, url, needs_proof)));
     }
     try_join_all(checks).await?;
+    check_original(context, wait).await
+}
+
+async fn check_original(context: &NodeContext, wait: Duration) -> Outcome {
     if has_original(context, false, wait).await? {
         return Err(Ownership::of_tier(context).foreign_bundles().into());
     }
@@ -100,30 +104,30 @@ pub(crate) async fn has_original(
         .map_ok(|own| own.bundles.iter().any(|entry| facts.is_inherited(&entry.dir())))
         .try_collect()
         .await?;
-    // An erasure rewrites only listed bundles, and no original needs those that this cluster has uploaded.
-    if !is_adopting && !has_inherited.contains(&true) {
+    let (cluster, now) = (context.state.cluster().current(), context.now());
+    let mut decoys = BTreeMap::new();
+    for (shard, has_inherited) in shards().zip(has_inherited) {
+        // The record stays for as long as the objects do, also those of bundles that retention has dropped.
+        let record = Decoy::of(cluster.catalogue(), directory.id, shard).map_err(CatalogueError::from)?;
+        let decoy = record.map(|it| it.value).or(has_inherited.then(|| Decoy::unstored(now)));
+        decoys.extend(decoy.map(|decoy| (shard, decoy.after_start(now, context.state.uptime()))));
+    }
+    // No original needs the bundles that this cluster has uploaded.
+    if !is_adopting && decoys.is_empty() {
         return Ok(false);
     }
-    let (cluster, now) = (context.current_cluster().await.map_err(CatalogueError::from)?, context.now());
-    let decoy_of = &|shard| {
-        let record = Decoy::of(cluster.catalogue(), directory.id, shard).map_err(CatalogueError::from);
-        record.map(|record| record.map_or(Decoy::unstored(now), |it| it.value.after_start(now, context.state.uptime())))
-    };
-    let may_wait = !wait.is_zero() && UpgradeStage::of(context) != UpgradeStage::Mixed;
+    let (decoys, may_wait) = (&decoys, !wait.is_zero() && UpgradeStage::of(context) != UpgradeStage::Mixed);
     let undecided = || RollbackSign::Undecided { url: context.tier.url().unwrap_or_default() };
-    for (shard, has_inherited) in shards().zip(has_inherited) {
-        if may_wait && has_inherited && decoy_of(shard)?.time_left(wait, now).is_some() {
-            return Err(undecided());
-        }
+    if may_wait && decoys.values().any(|decoy| decoy.time_left(wait, now).is_some()) {
+        return Err(undecided());
     }
     let shows_original = |shard| async move {
-        let (decoy, names) = (decoy_of(shard)?, context.tier.list(shard).await.map_err(OwnershipError::from)?);
+        let names = context.tier.list(shard).await.map_err(OwnershipError::from)?;
         let term = context.state.shards().status(shard).map_or(Term(u64::MAX), |status| status.term);
-        if decoy.shows_other(&names, term) {
-            return Ok(true);
-        }
-        if may_wait && decoy.is_doubtful(&names, term) {
-            return Err(undecided());
+        match decoys.get(&shard) {
+            Some(decoy) if decoy.shows_other(&names, term) => return Ok(true),
+            Some(decoy) if may_wait && decoy.is_doubtful(&names, term) => return Err(undecided()),
+            Some(_) | None => {}
         }
         let own = listed(shard).await?;
         let known = UnaccountedObjects::of(context.state.cluster().current().catalogue(), directory.id, shard);
@@ -136,6 +140,22 @@ pub(crate) async fn has_original(
             .has_original)
     };
     stream::iter(shards()).map(shows_original).buffered(limits::SHARDS as usize).try_any(ready).await
+}
+
+/// Fails if the next write to the tier would begin a key ring, which locks out an original that writes no markers, and there may be one.
+pub(crate) async fn check_new_key_ring(context: &NodeContext) -> Outcome {
+    let (tier, config) = (&context.tier, context.config());
+    let Some(directory) = tier.directory().filter(|_| config.node.encryption.key_file.is_some()) else { return Ok(()) };
+    let keys = tier.listed_in_time(async { tier.store().await?.check_keys().await });
+    if !sweep_facts(context, directory.id).map_err(CatalogueError::from)?.may_have_original
+        || !keys.await.map_err(OwnershipError::from)?.is_empty()
+    {
+        return Ok(());
+    }
+    // An erasure has had its wait, and must not miss its deadline.
+    let is_erasing = context.state.deletes().active().is_ok_and(|it| !it.erasing.is_empty() || !it.purging.is_empty());
+    let wait = context.removal_delay().min(config.cluster.deletes.grace.0);
+    check_original(context, if is_erasing { Duration::ZERO } else { wait }).await
 }
 
 async fn ask_writer(context: &NodeContext, node: NodeId, url: String, needs_proof: bool) -> Outcome {

@@ -36,6 +36,7 @@ use tokio::time::{Instant, sleep};
 
 use super::locations::BackupLocation;
 use super::previous::{PreviousBackup, PreviousShard};
+use super::rollback::{RollbackSign, check_new_key_ring};
 use super::store::{BackupStore, BackupStoreError};
 use super::tiered::TierSource;
 use super::{deletes, locations, peer, retention_entry, seal};
@@ -73,6 +74,8 @@ pub enum BackupRunError {
     #[error(transparent)]
     Ownership(#[from] OwnershipError),
     #[error(transparent)]
+    Original(#[from] RollbackSign),
+    #[error(transparent)]
     Catalogue(#[from] UndecodableObject),
 }
 
@@ -91,6 +94,7 @@ impl BackupRunError {
             | Self::Behind
             | Self::TimedOut
             | Self::Interrupted(_)
+            | Self::Original(_)
             | Self::Deletes(_) => ErrorClass::Retry,
         }
     }
@@ -185,6 +189,9 @@ pub(super) async fn run(
             manifest.deletes = Some(DeletesAtBackup::of(version, &requests));
             location.check_claims(context, store).await?;
             location.ownership(context).check_encryption(store.markers()).await?;
+            if context.tier.recorded_url().is_some_and(|tier| location.url.is(&tier)) {
+                check_new_key_ring(context).await?;
+            }
             // The announcement comes first, so that a mistyped URL is not recorded and cannot delay delete requests.
             store.announce(&manifest).await?;
             is_announced = true;

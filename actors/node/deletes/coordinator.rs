@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use millpond_core::cluster::{ClusterState, StorageReports, Versioned};
+use millpond_core::cluster::{ClusterState, ErasureWaits, StorageReports, Versioned};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::id::{ClusterVersion, RaftIndex, ShardId};
 use millpond_core::limits;
@@ -14,7 +14,7 @@ use millpond_core::time::nanos;
 use tokio::time::Instant;
 
 use super::rules;
-use crate::backup::rollback;
+use crate::backup::rollback::{self, RollbackSign};
 use crate::backup::saver::DeleteSaver;
 use crate::context::settled::Recorder;
 use crate::maintenance::control::fence_all;
@@ -93,10 +93,7 @@ impl Coordinator {
         self.retain_due(worker, &mut open, now);
         let oldest = open.iter().filter(|request| is_hidden(request)).map(|request| request.value.grace_start()).min();
         let mut outcome = if let Some(oldest) = oldest {
-            let uptime = worker.context().state.uptime();
-            let is_urgent = open.iter().any(|it| is_hidden(it) && it.value.is_urgent(now, uptime));
-            open.retain(|it| !is_hidden(it) || it.value.is_urgent(now, uptime) == is_urgent);
-            self.check_rollback(worker, now.saturating_sub(oldest), is_urgent).await
+            self.check_rollback(worker, now.saturating_sub(oldest), &mut open).await
         } else {
             Ok(())
         };
@@ -133,14 +130,36 @@ impl Coordinator {
     }
 
     /// `age` is that of the oldest request that is due, in nanoseconds. Soon after a failure, this only repeats the error.
-    async fn check_rollback(&mut self, worker: &Worker, age: i64, is_urgent: bool) -> Result<(), String> {
+    /// If any of the `open` requests may wait no longer for the decoys, the other hidden ones are left out.
+    async fn check_rollback(
+        &mut self,
+        worker: &Worker,
+        age: i64,
+        open: &mut Vec<Versioned<DeleteRequest>>,
+    ) -> Result<(), String> {
         if self.rollback.as_ref().is_none_or(|(at, _)| at.elapsed() >= limits::BACKUP_DELETES_RETRY) {
+            let (context, now) = (worker.context(), worker.storage.now());
+            let (cluster, grace) = (context.state.cluster().current(), context.config().cluster.deletes.grace.0);
+            let waits =
+                cluster.catalogue().get::<ErasureWaits>(ErasureWaits::NAME).map_err(|error| error.to_string())?;
+            let waits = waits.map(|it| it.value).unwrap_or_default();
+            let is_over =
+                |it: &Versioned<DeleteRequest>| is_hidden(it) && waits.is_over(&it.name, &it.value, grace, now);
+            let is_urgent = open.iter().any(is_over);
+            open.retain(|it| !is_hidden(it) || is_over(it) == is_urgent);
             // A rollback begins with a start. For a later request, an outage of a store is no sign of one.
-            let grace = worker.context().config().cluster.deletes.grace.0;
-            let needs_proof = nanos(worker.context().state.uptime()) < age.max(nanos(grace));
-            let wait = if is_urgent { Duration::ZERO } else { grace };
-            let sign = rollback::check(worker.context(), needs_proof, wait).await.err();
-            self.rollback = sign.map(|why| (Instant::now(), why.to_string()));
+            let needs_proof = nanos(context.state.uptime()) < age.max(nanos(grace));
+            let sign =
+                rollback::check(context, needs_proof, if is_urgent { Duration::ZERO } else { grace }).await.err();
+            self.rollback = sign.as_ref().map(|why| (Instant::now(), why.to_string()));
+            if let Some(RollbackSign::Undecided { .. }) = sign {
+                let is_open = |id: &str| matches!(cluster.catalogue().get(id), Ok(Some(it)) if is_hidden(&it));
+                let next = waits.observe(open.iter().filter(|it| is_hidden(it)).map(|it| &it.name), is_open, now);
+                if next != waits {
+                    let record = cluster.catalogue().put(ErasureWaits::NAME, &next);
+                    change_catalogue(context, record).await.map_err(|error| error.to_string())?;
+                }
+            }
         }
         self.rollback.clone().map_or(Ok(()), |(_, why)| Err(why))
     }

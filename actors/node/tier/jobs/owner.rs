@@ -1,7 +1,5 @@
 //! The checks that precede every change to the tier.
 
-use std::time::Duration;
-
 use millpond_core::cluster::NotOwned;
 use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
@@ -9,10 +7,10 @@ use millpond_core::storage::tier;
 use tokio::time::Instant;
 
 use super::sweep::tier_of;
-use crate::backup::rollback::has_original;
+use crate::backup::rollback::check_new_key_ring;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
-use crate::stores::ownership::{Ownership, OwnershipError, TierUse, check_adopted, sweep_facts};
+use crate::stores::ownership::{Ownership, OwnershipError, TierUse, check_adopted};
 
 /// How many of each shard's bundles are looked for in a store without markers.
 const BUNDLES_EXPECTED: usize = 3;
@@ -35,8 +33,11 @@ impl StorageHandle {
 
     /// Fails unless this cluster owns the tier. It is claimed only once its URL is recorded, so that a wrong one can be corrected until then.
     pub(crate) async fn own_tier(&self, usage: TierUse) -> Result<(), JobError> {
-        if usage != TierUse::Decoy {
-            self.check_new_key_ring(self.writable_directory()?).await?;
+        if usage != TierUse::Decoy
+            && let Err(why) = check_new_key_ring(&self.context).await
+        {
+            // An outage, a lost ring or an empty mount point has a better error.
+            return self.check_claim(TierUse::Decoy).await.and(Err(JobError::failed(why)));
         }
         self.check_claim(usage).await
     }
@@ -75,29 +76,6 @@ impl StorageHandle {
             | OwnershipError::Unconfirmed { .. }
             | OwnershipError::Undecodable(_) => JobError::failed(error),
         })
-    }
-
-    /// Fails if the next write would begin a key ring, which locks out an original that writes no markers, and there may be one.
-    pub(super) async fn check_new_key_ring(&self, directory: ClusterId) -> Result<(), JobError> {
-        let (context, config) = (&self.context, self.context.config());
-        if config.node.encryption.key_file.is_none()
-            || !sweep_facts(context, directory).map_err(JobError::failed)?.may_have_original
-        {
-            return Ok(());
-        }
-        let (store, ownership) = (context.tier.store().await?, Ownership::of_tier(context));
-        if !context.tier.listed_in_time(store.check_keys()).await?.is_empty() {
-            return Ok(());
-        }
-        // The erasure has had its wait, and must not miss its deadline.
-        let is_erasing =
-            context.state.deletes().active().is_ok_and(|it| !it.erasing.is_empty() || !it.purging.is_empty());
-        let wait =
-            if is_erasing { Duration::ZERO } else { context.removal_delay().min(config.cluster.deletes.grace.0) };
-        // A ring that is lost, or an empty mount point, has a better message.
-        self.check_claim(TierUse::Decoy).await?;
-        let is_shared = has_original(context, false, wait).await.map_err(JobError::failed)?;
-        if is_shared { Err(JobError::failed(ownership.foreign_bundles())) } else { Ok(()) }
     }
 
     pub(crate) fn shard_dirs(&self, directory: ClusterId) -> Vec<String> {

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::decoy::{ShardDecoy, Verdict};
 use super::describer::Destination;
 use crate::backup::locations::check_name;
+use crate::backup::rollback::check_new_key_ring;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::metadata::catalogue::change_catalogue;
@@ -165,8 +166,7 @@ impl Sweeper {
         facts.has_original |= verdict.has_original;
         self.watched_in = (inherited > 0).then_some(decoy.stage);
         // That check waits for the decoys of all shards, whose sweeps a failure here would put off.
-        if !is_purging && tier.starts_with(&self.listed) && worker.storage.check_new_key_ring(directory).await.is_err()
-        {
+        if !is_purging && tier.starts_with(&self.listed) && check_new_key_ring(context).await.is_err() {
             self.due_at = Instant::now() + limits::TIER_OWNER_INTERVAL;
             return Ok(());
         }
