@@ -21,6 +21,7 @@ const OBJECT: &str = "index-decoy";
 const NOTE: &str = "README";
 /// How many sweeps are put down to rollbacks to 0.2.0.
 const DOUBTFUL_SWEEPS_MAX: u8 = 2;
+const WAIT_STEPS: i64 = 64;
 
 /// The decoy of one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,18 +93,19 @@ impl Decoy {
         Some(term) <= self.trusted_through
     }
 
+    /// Counts a sweep that a shard's objects show, unless a node that is down may still run 0.2.0.
+    #[must_use]
+    pub fn count_sweep(self, names: &[String], is_every_node_upgraded: bool) -> Self {
+        let is_counted = is_every_node_upgraded && self.is_swept(names);
+        Self { doubtful_sweeps: self.doubtful_sweeps.saturating_add(is_counted.into()), ..self }
+    }
+
     /// Returns the decoy to store in place of this one, unless this one is whole and trusted through `term`. It has a new name, because a
     /// copy has its original's record. If this one is gone, a sweep may have gone unnoticed, so the wait restarts.
     pub fn successor(&self, names: &[String], term: Term, nonce: u64, now: i64) -> Option<Self> {
         let is_whole = self.objects().iter().all(|name| names.contains(name));
         let since = if is_whole { self.since } else { now };
-        let doubtful_sweeps = self.doubtful_sweeps.saturating_add(self.is_swept(names).into());
-        (!is_whole || !self.is_trusted(term)).then_some(Self {
-            nonce,
-            since,
-            trusted_through: Some(term),
-            doubtful_sweeps,
-        })
+        (!is_whole || !self.is_trusted(term)).then_some(Self { nonce, since, trusted_through: Some(term), ..*self })
     }
 
     /// Returns for how long the inherited bundles must still stay, if the settings allow a `wait`.
@@ -115,31 +117,44 @@ impl Decoy {
     }
 }
 
-/// When each delete request began to wait for the decoys, by its id. Restarts renew the decoys' wait, so this bounds it. The request's own
-/// times cannot, because they may have passed when a copy is started.
+/// For how long each delete request has waited for the decoys, by its id. Restarts renew the decoys' wait, so this bounds it. Only
+/// the time in which the cluster runs counts, because a copy may be started on any later day.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ErasureWaits(BTreeMap<String, i64>);
+pub struct ErasureWaits(BTreeMap<String, ErasureWait>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct ErasureWait {
+    waited: i64,
+    counted_at: i64,
+}
 
 impl CatalogueValue for ErasureWaits {
     const KIND: &'static str = "erasure-waits";
 }
 
+/// The other half is left for the erasure.
+fn longest_wait(request: &DeleteRequest) -> i64 {
+    request.deadline.saturating_sub(request.erase_at) / 2
+}
+
 impl ErasureWaits {
     pub const NAME: &str = "decoys";
 
-    /// Returns the waits of the requests that are `due`, of which the new ones begin now, and the earlier ones that `is_open` accepts.
-    #[must_use]
-    pub fn observe<'a>(&self, due: impl Iterator<Item = &'a String>, is_open: impl Fn(&str) -> bool, now: i64) -> Self {
-        let earlier = self.0.iter().filter(|(id, _)| is_open(id)).map(|(id, since)| (id.clone(), now.min(*since)));
-        Self(due.map(|id| (id.clone(), now)).chain(earlier).collect())
+    /// Counts the time since the last call towards a request's wait. That happens in steps, to cause few writes.
+    pub fn count(&mut self, id: &str, request: &DeleteRequest, now: i64, uptime: Duration) {
+        let wait = self.0.entry(id.to_owned()).or_insert(ErasureWait { waited: 0, counted_at: now });
+        let passed = now.saturating_sub(wait.counted_at);
+        if passed.saturating_abs() >= longest_wait(request) / WAIT_STEPS {
+            *wait = ErasureWait { waited: wait.waited.saturating_add(passed.clamp(0, nanos(uptime))), counted_at: now };
+        }
     }
 
-    /// Returns true once a request has waited for half of the time that was left until its deadline. Where the settings leave room for
-    /// a sweep, it waits for one even if the cluster was down until the deadline.
-    pub fn is_over(&self, id: &str, request: &DeleteRequest, grace: Duration, now: i64) -> bool {
-        let half_from = |time: i64| request.deadline.saturating_sub(time) / 2;
-        let least = nanos(grace.min(TIER_SWEEP_INTERVAL)).min(half_from(request.erase_at));
-        self.0.get(id).is_some_and(|since| now.saturating_sub(*since) >= half_from(*since).max(least))
+    pub fn retain(&mut self, is_open: impl Fn(&str) -> bool) {
+        self.0.retain(|id, _| is_open(id));
+    }
+
+    pub fn is_over(&self, id: &str, request: &DeleteRequest) -> bool {
+        self.0.get(id).is_some_and(|wait| wait.waited >= longest_wait(request))
     }
 }
 
@@ -170,7 +185,8 @@ mod tests {
         for term in [6, 7, 8].map(Term) {
             let names = &decoy.objects()[1..];
             assert_eq!(decoy.shows_other(names, term), term == Term(8));
-            decoy = decoy.successor(names, term, term.0, 0).unwrap();
+            assert_eq!(decoy.count_sweep(names, false), decoy);
+            decoy = decoy.count_sweep(names, true).successor(names, term, term.0, 0).unwrap();
         }
     }
 
@@ -183,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn an_erasure_waits_for_half_of_the_time_that_was_left_and_at_least_for_one_sweep() {
+    fn an_erasure_waits_for_half_of_the_time_until_its_deadline_and_downtime_does_not_count() {
         let (tenant, requested_by, stage) = (String::new(), String::new(), DeleteStage::Done { at: 0 });
         let request = DeleteRequest {
             tenant,
@@ -196,13 +212,12 @@ mod tests {
             stage,
             renewed: None,
         };
-        let observe = |waits: ErasureWaits, now| waits.observe([String::new()].iter(), |_| true, now);
-        for (since, end) in [(10, 40), (38, 54), (500, 510)] {
-            let waits = observe(observe(ErasureWaits::default(), since), end - 1);
-            assert_eq!(
-                [end - 1, end].map(|now| waits.is_over("", &request, Duration::from_nanos(10), now)),
-                [false, true]
-            );
+        let mut waits = ErasureWaits::default();
+        for (now, uptime, is_over) in
+            [(10, 10, false), (30, 30, false), (500, 1, false), (508, 9, false), (509, 10, true)]
+        {
+            waits.count("id", &request, now, Duration::from_nanos(uptime));
+            assert_eq!(waits.is_over("id", &request), is_over, "{now}");
         }
     }
 

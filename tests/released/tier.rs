@@ -315,6 +315,7 @@ async fn an_upgraded_copy_with_a_key_begins_no_key_ring_before_an_original_could
     let [_, mut copy] = idle_release_and_upgraded_copy(tier.path()).await;
     let (key, node) = (copy.path_of("key"), copy.url(1));
     copy.run(&["key", "generate", &key]).await;
+    copy.run(&["backup", "run", &copy.path_of("backups"), "--node", &node]).await;
     copy.cluster.node(1).kill().unwrap();
     let [cluster_file, node_file] = ["cluster.toml", "node-1.toml"].map(|name| copy.path_of(name));
     let read = |file| std::fs::read_to_string(file).unwrap();
@@ -338,8 +339,10 @@ async fn an_upgraded_copy_with_a_key_begins_no_key_ring_before_an_original_could
         if listed.contains(r#""bundles":[]"#) { Ok(()) } else { Err(listed) }
     })
     .await;
-    let refusal = copy.run_failing(&["backup", "run", &tier.path().display().to_string(), "--node", &node]).await;
-    assert!(refusal.contains("in case this cluster is a copy"), "{refusal}");
+    for store in [tier.path().display().to_string(), copy.path_of("backups")] {
+        let refusal = copy.run_failing(&["backup", "run", &store, "--node", &node]).await;
+        assert!(refusal.contains("in case this cluster is a copy"), "{refusal}");
+    }
     assert!(!tier.path().join("keyring").exists());
     copy.run(&["store", "adopt", &tier.path().display().to_string(), "--node", &node]).await;
     assert!(tier.path().join("keyring").exists());

@@ -17,7 +17,7 @@ use millpond_core::storage::tier::{TierAudit, audit};
 
 use super::locations::{self, BackupLocation};
 use super::peer;
-use super::store::BackupStoreError;
+use super::store::{BackupStore, BackupStoreError};
 use crate::context::NodeContext;
 use crate::metadata::catalogue::CatalogueError;
 use crate::stores::ownership::{Ownership, OwnershipError, UpgradeStage, check_adopted, sweep_facts};
@@ -142,11 +142,17 @@ pub(crate) async fn has_original(
     stream::iter(shards()).map(shows_original).buffered(limits::SHARDS as usize).try_any(ready).await
 }
 
-/// Fails if the next write to the tier would begin a key ring, which locks out an original that writes no markers, and there may be one.
-pub(crate) async fn check_new_key_ring(context: &NodeContext) -> Outcome {
+/// Fails if the next write to the tier, or to `backups`, would begin a key ring, which locks out an original that writes no markers,
+/// and there may be one.
+pub(crate) async fn check_new_key_ring(context: &NodeContext, backups: Option<&BackupStore>) -> Outcome {
     let (tier, config) = (&context.tier, context.config());
     let Some(directory) = tier.directory().filter(|_| config.node.encryption.key_file.is_some()) else { return Ok(()) };
-    let keys = tier.listed_in_time(async { tier.store().await?.check_keys().await });
+    let keys = async {
+        match backups {
+            Some(store) => store.markers().check_keys().await,
+            None => tier.listed_in_time(async { tier.store().await?.check_keys().await }).await,
+        }
+    };
     if !sweep_facts(context, directory.id).map_err(CatalogueError::from)?.may_have_original
         || !keys.await.map_err(OwnershipError::from)?.is_empty()
     {

@@ -79,6 +79,21 @@ pub enum BackupRunError {
     Catalogue(#[from] UndecodableObject),
 }
 
+/// Fails if a backup would begin to encrypt a store that another cluster may use.
+async fn check_encryption(
+    context: &NodeContext,
+    location: &BackupLocation,
+    store: &BackupStore,
+) -> Result<(), BackupRunError> {
+    location.ownership(context).check_encryption(store.markers()).await?;
+    let known = locations::known_urls(&context.state.cluster().current())?;
+    let mut urls = known.iter().map(ToString::to_string).chain(context.tier.recorded_url());
+    if urls.any(|url| location.url.is(&url)) {
+        check_new_key_ring(context, Some(store)).await?;
+    }
+    Ok(())
+}
+
 /// A backup that began at an earlier cluster version has not announced itself, so delete requests could miss it.
 fn upgraded_meanwhile() -> BackupRunError {
     BackupRunError::Interrupted("the upgrade of the cluster was finished meanwhile; run it again".to_owned())
@@ -188,10 +203,7 @@ pub(super) async fn run(
             let (version, requests) = deletes::requests_of(&cluster).map_err(BackupRunError::Deletes)?;
             manifest.deletes = Some(DeletesAtBackup::of(version, &requests));
             location.check_claims(context, store).await?;
-            location.ownership(context).check_encryption(store.markers()).await?;
-            if context.tier.recorded_url().is_some_and(|tier| location.url.is(&tier)) {
-                check_new_key_ring(context).await?;
-            }
+            check_encryption(context, &location, store).await?;
             // The announcement comes first, so that a mistyped URL is not recorded and cannot delay delete requests.
             store.announce(&manifest).await?;
             is_announced = true;

@@ -143,8 +143,7 @@ impl Coordinator {
             let waits =
                 cluster.catalogue().get::<ErasureWaits>(ErasureWaits::NAME).map_err(|error| error.to_string())?;
             let waits = waits.map(|it| it.value).unwrap_or_default();
-            let is_over =
-                |it: &Versioned<DeleteRequest>| is_hidden(it) && waits.is_over(&it.name, &it.value, grace, now);
+            let is_over = |it: &Versioned<DeleteRequest>| is_hidden(it) && waits.is_over(&it.name, &it.value);
             let is_urgent = open.iter().any(is_over);
             open.retain(|it| !is_hidden(it) || is_over(it) == is_urgent);
             // A rollback begins with a start. For a later request, an outage of a store is no sign of one.
@@ -153,8 +152,11 @@ impl Coordinator {
                 rollback::check(context, needs_proof, if is_urgent { Duration::ZERO } else { grace }).await.err();
             self.rollback = sign.as_ref().map(|why| (Instant::now(), why.to_string()));
             if let Some(RollbackSign::Undecided { .. }) = sign {
-                let is_open = |id: &str| matches!(cluster.catalogue().get(id), Ok(Some(it)) if is_hidden(&it));
-                let next = waits.observe(open.iter().filter(|it| is_hidden(it)).map(|it| &it.name), is_open, now);
+                let mut next = waits.clone();
+                next.retain(|id| matches!(cluster.catalogue().get(id), Ok(Some(it)) if is_hidden(&it)));
+                for request in open.iter().filter(|it| is_hidden(it)) {
+                    next.count(&request.name, &request.value, now, context.state.uptime());
+                }
                 if next != waits {
                     let record = cluster.catalogue().put(ErasureWaits::NAME, &next);
                     change_catalogue(context, record).await.map_err(|error| error.to_string())?;

@@ -64,12 +64,11 @@ impl<'a> ShardDecoy<'a> {
         if !has_original && self.stage != UpgradeStage::Mixed {
             // Until the upgrade is finished, any later term may have a leader that was rolled back to 0.2.0.
             let through = if self.stage == UpgradeStage::Finished { Term(u64::MAX) } else { term };
-            match decoy.after_start(context.now(), context.state.uptime()).successor(
-                names,
-                through,
-                context.env.random.next_u64(),
-                context.now(),
-            ) {
+            let upgrade = context.state.cluster().current().upgrade_status(&context.state.peers().supported_versions());
+            let old = decoy
+                .count_sweep(names, upgrade.blocking_nodes.is_empty())
+                .after_start(facts.now, context.state.uptime());
+            match old.successor(names, through, context.env.random.next_u64(), context.now()) {
                 Some(next) if may_write && self.store(&next).await => {
                     unwanted.extend(decoy.objects().into_iter().rev().filter(|name| names.contains(name)));
                     decoy = next;

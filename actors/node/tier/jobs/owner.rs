@@ -34,7 +34,7 @@ impl StorageHandle {
     /// Fails unless this cluster owns the tier. It is claimed only once its URL is recorded, so that a wrong one can be corrected until then.
     pub(crate) async fn own_tier(&self, usage: TierUse) -> Result<(), JobError> {
         if usage != TierUse::Decoy
-            && let Err(why) = check_new_key_ring(&self.context).await
+            && let Err(why) = check_new_key_ring(&self.context, None).await
         {
             // An outage, a lost ring or an empty mount point has a better error.
             return self.check_claim(TierUse::Decoy).await.and(Err(JobError::failed(why)));

@@ -166,7 +166,7 @@ impl Sweeper {
         facts.has_original |= verdict.has_original;
         self.watched_in = (inherited > 0).then_some(decoy.stage);
         // That check waits for the decoys of all shards, whose sweeps a failure here would put off.
-        if !is_purging && tier.starts_with(&self.listed) && check_new_key_ring(context).await.is_err() {
+        if !is_purging && tier.starts_with(&self.listed) && check_new_key_ring(context, None).await.is_err() {
             self.due_at = Instant::now() + limits::TIER_OWNER_INTERVAL;
             return Ok(());
         }
