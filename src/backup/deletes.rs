@@ -25,6 +25,8 @@ use crate::query::deletion::Deletion;
 use crate::time::to_rfc3339;
 
 const VERSION: u64 = 1;
+/// How long before a backup a request must be dated to count as committed by then, in nanoseconds.
+const COMMITTED_WITHIN: i64 = 5_000_000_000;
 
 /// A cluster's delete requests before a backup sealed its first shard. The default stands for a cluster that never had one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +71,16 @@ impl BackupHorizon {
     #[must_use]
     pub fn may_hold(&self, request: &str, version: RaftIndex, created: i64) -> bool {
         created > self.began || self.deletes.may_hold(request, version)
+    }
+
+    /// Returns true for an earlier request that was neither open nor finished when the backup began. Either a copy of the cluster made it,
+    /// or it was cancelled, or a rollback lost it.
+    #[must_use]
+    pub fn disowns(&self, saved: &SavedDelete) -> bool {
+        let DeletesAtBackup { version, pending, purging } = &self.deletes;
+        let is_known =
+            pending.contains(&saved.id) || purging.contains(&saved.id) || saved.is_final && saved.version <= *version;
+        !is_known && saved.request.created.saturating_add(COMMITTED_WITHIN) < self.began
     }
 }
 

@@ -347,3 +347,37 @@ async fn an_upgraded_copy_with_a_key_begins_no_key_ring_before_an_original_could
     copy.run(&["store", "adopt", &tier.path().display().to_string(), "--node", &node]).await;
     assert!(tier.path().join("keyring").exists());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
+async fn a_delete_in_an_upgraded_copy_with_the_same_name_is_not_applied_unasked_to_restores_of_the_original() {
+    let [tier, backups] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [mut original, mut copy] = idle_release_and_upgraded_copy(tier.path()).await;
+    let (store, node, file) =
+        (format!("file://{}", backups.path().display()), copy.url(1), copy.path_of("cluster.toml"));
+    copy.run(&["backup", "run", &store, "--node", &node]).await;
+    let settings = std::fs::read_to_string(&file).unwrap().replace("grace = '0s'", "grace = '1h'");
+    std::fs::write(&file, settings.replace(tier.path().to_str().unwrap(), &copy.path_of("own-tier"))).unwrap();
+    copy.switch_to(1, this_build()).await;
+    copy.run(&["delete", STREAM, "--since", "1d", "--yes", "--node", &node]).await;
+    let (deleted, saved) = (std::time::Instant::now(), backups.path().join("deletes"));
+    assert!(copy.run_failing(&["backup", "run", &store, "--node", &node]).await.contains("`tier.url` was edited"));
+    assert!(!saved.exists());
+
+    // With the same settings, nothing tells the copy that it is one.
+    std::fs::write(&file, settings).unwrap();
+    copy.switch_to(1, this_build()).await;
+    copy.run(&["backup", "run", &store, "--node", &node]).await;
+    await_files(&saved, ".json", 1).await;
+    copy.cluster.node(1).kill().unwrap();
+    original.start_all().await;
+    let mut target = TestCluster::prepare_single(1);
+    target.start_all().await;
+    let is_earlier = async || (deleted.elapsed().as_secs() > 5).then_some(()).ok_or_else(String::new);
+    wait_until("the request is clearly older than the next backup", WAIT_TIMEOUT, is_earlier).await;
+    original.run(&["backup", "run", &store, "--node", &original.url(1)]).await;
+    let restore = ["restore", "--from", &store, "--to", &target.url(1), "--later-deletes", "ignore"];
+    assert!(target.run_failing(&restore[..5]).await.contains("--later-deletes ignore"));
+    target.run(&restore).await;
+    assert_eq!(target.sorted_lines(STREAM).await, ["kept"]);
+}

@@ -127,7 +127,13 @@ impl BackupLocation {
             return Err(ownership.refusal(NotOwned::Unmarked));
         }
         ownership.check_key_ring(store.markers(), vec![BACKUPS.to_owned()]).await?;
-        ownership.check_all_claims(store.markers()).await
+        ownership.check_all_claims(store.markers()).await?;
+        // Without markers, another tier is all that shows a copy with the same name.
+        let is_claimed = ownership.is_supported() && (!ownership.is_unclaimed() || is_marked_by_other);
+        if !is_claimed && context.tier.ignored_url().is_some() && self.was_written(context) {
+            return Err(OwnershipError::OtherTier { url: self.url.to_string() });
+        }
+        Ok(())
     }
 }
 

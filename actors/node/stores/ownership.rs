@@ -104,6 +104,10 @@ pub enum OwnershipError {
         "nothing is removed from {url}: it has bundles that this cluster does not recognize, or another cluster has removed an object there, so this may be a copy of a cluster that still runs. Finish any upgrade. Then run `millpond store detach {url}` in a copy, or else `millpond store adopt {url}`"
     )]
     ForeignBundles { url: String },
+    #[error(
+        "nothing is changed in {url}: `tier.url` was edited, so this may be a copy of a cluster that still runs. Set it back, or finish the upgrade. Then run `millpond store detach {url}` in a copy, or else `millpond store adopt {url}`"
+    )]
+    OtherTier { url: String },
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]

@@ -72,6 +72,7 @@ impl StorageHandle {
             OwnershipError::NotOwned { .. }
             | OwnershipError::Plaintext { .. }
             | OwnershipError::ForeignBundles { .. }
+            | OwnershipError::OtherTier { .. }
             | OwnershipError::Renamed { .. }
             | OwnershipError::Unconfirmed { .. }
             | OwnershipError::Undecodable(_) => JobError::failed(error),

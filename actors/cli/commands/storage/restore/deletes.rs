@@ -31,7 +31,7 @@ pub(super) struct Requests<'a> {
     manifest: &'a BackupManifest,
     /// Those of the backup's cluster.
     source: Vec<SavedDelete>,
-    /// Those of the other clusters that have its records, except the target.
+    /// Those of the other clusters that have its records, except the target. A copy saves its requests under the source's id.
     relatives: Vec<SavedDelete>,
     /// Those that the target has saved in the store. They keep their queries when they are done.
     saved_by_target: Vec<SavedDelete>,
@@ -57,7 +57,17 @@ impl<'a> Requests<'a> {
         }
         let saved_by_target = at_any_offset(target.cluster).await?;
         relatives.retain(|later| !manifest.history.iter().any(|history| history.inherited_deletes.contains(&later.id)));
-        let source = saved_deletes(store, manifest.cluster()).await?;
+        let mut source = saved_deletes(store, manifest.cluster()).await?;
+        let newest = if source.is_empty() { None } else { store.newest(manifest.cluster()).await? };
+        for backup in newest.iter().chain([manifest]).filter(|backup| backup.deletes.is_some()) {
+            // The newest backup may itself be a copy's.
+            let is_named = |id: &String| {
+                manifest.deletes.iter().any(|deletes| deletes.pending.contains(id))
+                    || [backup, manifest].iter().flat_map(|it| &it.history).any(|it| it.inherited_deletes.contains(id))
+            };
+            let disowned = source.extract_if(.., |saved| backup.horizon().disowns(saved) && !is_named(&saved.id));
+            relatives.extend(disowned.map(|saved| saved.for_backup(manifest.ended)));
+        }
         let target = target.history().await?.unwrap_or_default().deletes;
         Ok(Self { manifest, source, relatives, saved_by_target, target })
     }
@@ -131,8 +141,8 @@ impl<'a> Requests<'a> {
         later.retain(|later| saved.iter().all(|own| own.id != later.id));
         ensure!(
             later.is_empty() || choice.is_some(),
-            "records were deleted in a cluster that was restored or recovered from this one or from its source, or in that source. To \
-             leave them out, pass `--later-deletes apply`. If that cluster was only a copy, or old nodes that returned, pass \
+            "records were deleted in a cluster that was restored, recovered or copied from this one or from its source, or in that \
+             source. To leave them out, pass `--later-deletes apply`. If that cluster was only a copy, or old nodes that returned, pass \
              `--later-deletes ignore`:\n{}",
             later.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
         );
@@ -145,6 +155,8 @@ impl<'a> Requests<'a> {
                 eprintln!("warning: the backup may have records of this cluster's delete request\n{}", own.summary());
             }
         }
+        // A request that finished before the backup has nothing left to delete, unless it is a copy's.
+        saved.retain(|it| self.source.iter().all(|own| own.id != it.id || self.manifest.may_hold(own)));
         Ok((ids, saved.iter().map(|saved| saved.deletion().map(Arc::new)).collect::<Result<_, _>>()?))
     }
 

@@ -90,7 +90,7 @@ pub(crate) struct Args {
     /// Restore even if this cluster's retention settings differ from those in the backup
     #[arg(long)]
     other_retention: bool,
-    /// Whether to apply the delete requests of clusters that were restored from this backup's cluster. Required if there are any.
+    /// Whether to apply the delete requests of clusters that were restored or copied from this backup's cluster. Required if there are any.
     /// `ignore` also goes on if the store has lost a request. `apply` also applies this cluster's own requests that can still be cancelled
     #[arg(long, value_name = "CHOICE")]
     later_deletes: Option<LaterDeletes>,
