@@ -20,7 +20,9 @@ async fn a_stored_tier_with_delete_requests_opens_and_its_backup_is_restored() {
     let mut restored = TestCluster::prepare_single(2);
     restored.start_all().await;
     let from = format!("file://{}", world.dir.path().join("backup").display());
-    restored.run(&["restore", "--from", &from, "--to", &restored.url(1)]).await;
+    let output = restored.command(&["restore", "--from", &from, "--to", &restored.url(1)]).await;
+    let notes = String::from_utf8_lossy(&output.stderr).matches("applying the delete request").count();
+    assert!(output.status.success() && notes == 2, "{output:?}");
     assert_eq!(restored.sorted_lines(STREAM).await, ["local kept", "tiered kept"]);
 }
 
@@ -357,7 +359,8 @@ async fn a_delete_in_an_upgraded_copy_with_the_same_name_is_not_applied_unasked_
         (format!("file://{}", backups.path().display()), copy.url(1), copy.path_of("cluster.toml"));
     copy.run(&["backup", "run", &store, "--node", &node]).await;
     let settings = std::fs::read_to_string(&file).unwrap().replace("grace = '0s'", "grace = '1h'");
-    std::fs::write(&file, settings.replace(tier.path().to_str().unwrap(), &copy.path_of("own-tier"))).unwrap();
+    let with_own_tier = settings.replace(tier.path().to_str().unwrap(), &copy.path_of("own-tier"));
+    std::fs::write(&file, &with_own_tier).unwrap();
     copy.switch_to(1, this_build()).await;
     copy.run(&["delete", STREAM, "--since", "1d", "--yes", "--node", &node]).await;
     let (deleted, saved) = (std::time::Instant::now(), backups.path().join("deletes"));
@@ -369,6 +372,11 @@ async fn a_delete_in_an_upgraded_copy_with_the_same_name_is_not_applied_unasked_
     copy.switch_to(1, this_build()).await;
     copy.run(&["backup", "run", &store, "--node", &node]).await;
     await_files(&saved, ".json", 1).await;
+    std::fs::write(&file, with_own_tier).unwrap();
+    copy.switch_to(1, this_build()).await;
+    copy.run(&["upgrade", "finish", "--node", &node]).await;
+    let detach = ["store", "detach", tier.path().to_str().unwrap(), "--accept-data-loss", "--node", &node];
+    assert!(copy.run_failing(&detach).await.contains(&format!("store detach {store}")));
     copy.cluster.node(1).kill().unwrap();
     original.start_all().await;
     let mut target = TestCluster::prepare_single(1);

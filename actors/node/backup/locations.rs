@@ -137,6 +137,22 @@ impl BackupLocation {
     }
 }
 
+/// Fails while an edited `tier.url` is all that keeps the cluster from claiming a backup store, because leaving the tier would end that.
+pub(crate) fn check_decided(context: &NodeContext) -> Result<(), OwnershipError> {
+    let cluster = context.state.cluster().current();
+    let is_open = |url: &BackupStoreUrl| {
+        !BackupLocation::of_members(&cluster, url).iter().any(|it| it.ownership(context).has_claim())
+    };
+    // Backups at the tier's URL cannot be detached apart from it.
+    let is_apart = |url: &BackupStoreUrl| context.tier.url().is_none_or(|tier| !url.is(&tier));
+    let open = recorded_urls(&cluster)?
+        .into_iter()
+        .filter(is_apart)
+        .find(is_open)
+        .filter(|_| context.tier.ignored_url().is_some());
+    open.map_or(Ok(()), |url| Err(OwnershipError::OtherTier { url: url.to_string() }))
+}
+
 /// Returns true for the store of the schedule, which all nodes share.
 pub(crate) fn is_scheduled(context: &NodeContext, url: &BackupStoreUrl) -> bool {
     context.config().cluster.backup.as_ref().is_some_and(|schedule| url.is(schedule.url.as_str()))

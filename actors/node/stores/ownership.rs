@@ -105,7 +105,7 @@ pub enum OwnershipError {
     )]
     ForeignBundles { url: String },
     #[error(
-        "nothing is changed in {url}: `tier.url` was edited, so this may be a copy of a cluster that still runs. Set it back, or finish the upgrade. Then run `millpond store detach {url}` in a copy, or else `millpond store adopt {url}`"
+        "nothing is changed in {url}: `tier.url` was edited, so this may be a copy of a cluster that still runs. Set it back and restart. Or, once any upgrade is finished, run `millpond store detach {url}` in a copy, and `millpond store adopt {url}` otherwise"
     )]
     OtherTier { url: String },
     #[error(transparent)]
@@ -164,6 +164,10 @@ impl<'a> Ownership<'a> {
     /// Returns true if the store is unclaimed, or if its claim was adopted and is not written yet.
     pub fn lacks_marker(&self) -> bool {
         self.is_supported() && self.known_claim().is_ok_and(|claim| claim.is_none_or(|claim| !claim.value.is_marked()))
+    }
+
+    pub fn has_claim(&self) -> bool {
+        !matches!(self.known_claim(), Ok(None))
     }
 
     /// See [`StoreClaim::epoch`].

@@ -187,6 +187,7 @@ impl StorageHandle {
     async fn leave_tier(&self, url: &BackupStoreUrl, location: Versioned<TierLocation>, accepts_loss: bool) -> Outcome {
         let (context, directory) = (&self.context, self.directory()?);
         let has_left = |configured: Option<&str>| configured.is_none_or(|configured| !url.is(configured));
+        locations::check_decided(&self.context).map_err(|why| Refused(why.to_string()))?;
         let advice = "first change `tier.url` or remove `[tier]`";
         self.check_nodes(has_left, advice).await?;
         if !accepts_loss
@@ -242,6 +243,7 @@ impl StorageHandle {
             &format!("first set `tier.url` to {to}"),
         )
         .await?;
+        locations::check_decided(&self.context).map_err(|why| Refused(why.to_string()))?;
         let is_lost = accepts_loss && self.is_tier_lost().await?;
         let (is_compared, leftovers) =
             if is_lost { (false, Vec::new()) } else { self.check_tier_copy(&cluster, to).await? };

@@ -8,6 +8,7 @@ use clap::ValueEnum;
 use millpond_actors::backup::store::BackupStore;
 use millpond_core::backup::{BackupManifest, RestoreProgress, SavedDelete};
 use millpond_core::query::deletion::Deletion;
+use millpond_core::time::to_rfc3339;
 use serde::Serialize;
 
 use super::RestoreTarget;
@@ -117,6 +118,24 @@ impl<'a> Requests<'a> {
         Ok(())
     }
 
+    /// Names the requests that a copy may have saved before the store had markers. They look like the source's own, so they apply.
+    pub(super) fn name_unconfirmed(&self) {
+        let manifest = self.manifest;
+        let is_confirmed = |saved: &SavedDelete| match &manifest.history {
+            Some(history) => manifest.may_hold(saved) || history.inherited_deletes.contains(&saved.id),
+            None => manifest.horizon().deletes.pending.contains(&saved.id),
+        };
+        for SavedDelete { id, request, .. } in self.source.iter().filter(|saved| !is_confirmed(saved)) {
+            eprintln!(
+                "note: applying the delete request of {} at {}; if a copy of the cluster made it, remove deletes/{} from the store, and \
+                 restore into a new cluster",
+                escaped(&request.requested_by),
+                to_rfc3339(request.created),
+                escaped(&SavedDelete::object(manifest.cluster(), id))
+            );
+        }
+    }
+
     /// Fails if the target has a request that can still be cancelled, unless the operator has chosen to apply it.
     pub(super) fn check_final(&self, choice: Option<LaterDeletes>) -> Result<()> {
         let open: Vec<_> = self.target.iter().filter(|own| !own.is_final).map(SavedDelete::summary).collect();
@@ -142,8 +161,8 @@ impl<'a> Requests<'a> {
         ensure!(
             later.is_empty() || choice.is_some(),
             "records were deleted in a cluster that was restored, recovered or copied from this one or from its source, or in that \
-             source. To leave them out, pass `--later-deletes apply`. If that cluster was only a copy, or old nodes that returned, pass \
-             `--later-deletes ignore`:\n{}",
+             source, or before a rollback. To leave them out, pass `--later-deletes apply`. If that cluster was only a copy, or old \
+             nodes that returned after a recovery, pass `--later-deletes ignore`:\n{}",
             later.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
         );
         saved.extend(later);
@@ -155,8 +174,6 @@ impl<'a> Requests<'a> {
                 eprintln!("warning: the backup may have records of this cluster's delete request\n{}", own.summary());
             }
         }
-        // A request that finished before the backup has nothing left to delete, unless it is a copy's.
-        saved.retain(|it| self.source.iter().all(|own| own.id != it.id || self.manifest.may_hold(own)));
         Ok((ids, saved.iter().map(|saved| saved.deletion().map(Arc::new)).collect::<Result<_, _>>()?))
     }
 

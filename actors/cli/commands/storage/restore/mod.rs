@@ -143,6 +143,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let mut requests = Requests::read(&store, &manifest, &target).await?;
     requests.check_complete(&store, args.later_deletes).await?;
     let (ids, deletions) = requests.compile(args.later_deletes)?;
+    requests.name_unconfirmed();
     let mut progress = match target.saved_progress(&store).await? {
         Some(saved) => resume(saved, &target, args.accept_duplicates).await?,
         None => {
