@@ -389,3 +389,20 @@ async fn a_delete_in_an_upgraded_copy_with_the_same_name_is_not_applied_unasked_
     target.run(&restore).await;
     assert_eq!(target.sorted_lines(STREAM).await, ["kept"]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
+async fn the_backup_of_a_copy_that_is_behind_its_original_does_not_pass_for_the_latest() {
+    let [tier, backups] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [mut original, copy] = idle_release_and_upgraded_copy(tier.path()).await;
+    let store = format!("file://{}", backups.path().display());
+    original.start_all().await;
+    original.store(1, STREAM, &["later".to_owned()]).await;
+    for world in [&original, &copy] {
+        world.run(&["backup", "run", &store, "--node", &world.url(1)]).await;
+    }
+    let mut target = TestCluster::prepare_single(1);
+    target.start_all().await;
+    let refusal = target.run_failing(&["restore", "--from", &store, "--to", &target.url(1)]).await;
+    assert!(refusal.contains("has later records than the newest"), "{refusal}");
+}

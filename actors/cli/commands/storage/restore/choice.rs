@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail, ensure};
 use millpond_actors::backup::store::{BackupStore, BackupStoreError};
-use millpond_core::backup::BackupManifest;
+use millpond_core::backup::{BackupManifest, BackupShardEntry};
 use millpond_core::id::ClusterId;
 
 use crate::commands::{now, pluralize};
@@ -24,12 +24,13 @@ pub(crate) async fn unambiguous(
     target: Option<ClusterId>,
 ) -> Result<BackupManifest> {
     let (mut candidates, mut unreadable) = (BTreeMap::<_, BackupManifest>::new(), None);
-    let mut with_records = BTreeMap::new();
+    let (mut with_records, mut has_unmarked) = (BTreeMap::new(), false);
     for id in store.backups().await? {
         match store.manifest(&id).await {
             // Ids order backups only to the second.
             Ok(manifest) if candidates.get(&manifest.cluster()).is_some_and(|known| known.began > manifest.began) => {}
             Ok(manifest) => {
+                has_unmarked |= manifest.history.is_none();
                 let earlier = candidates.insert(manifest.cluster(), manifest).filter(|it| it.records() > 0);
                 with_records.extend(earlier.map(|earlier| (earlier.cluster(), earlier)));
             }
@@ -69,6 +70,9 @@ pub(crate) async fn unambiguous(
             "backup {} is dated in the future, so it may not be the newest; check this host's clock, or name a backup with --backup",
             chosen.id
         );
+        if has_unmarked {
+            check_one_history(store, &chosen).await?;
+        }
         return Ok(chosen);
     }
     let describe = |manifest: &BackupManifest| {
@@ -78,6 +82,28 @@ pub(crate) async fn unambiguous(
     let mut lines: Vec<String> = candidates.values().map(describe).collect();
     lines.sort_unstable();
     Err(Ambiguous(lines.join("\n")).into())
+}
+
+/// Fails if a backup from before the store had markers is ahead of the `newest`. A copy backs up under its original's id there.
+async fn check_one_history(store: &BackupStore, newest: &BackupManifest) -> Result<()> {
+    let last = |shard: &BackupShardEntry| shard.segments.last().map(|it| it.to).max(shard.lists.last().map(|it| it.to));
+    for id in store.backups().await?.into_iter().rev() {
+        let earlier = match store.manifest(&id).await {
+            Ok(it) if it.cluster == newest.cluster && it.history.is_none() && it.ended < newest.began => it,
+            Ok(_) | Err(BackupStoreError::Missing { .. } | BackupStoreError::Content { .. }) => continue,
+            Err(error) => return Err(error.into()),
+        };
+        // Retention may have emptied a shard.
+        let has_more =
+            earlier.shards.iter().zip(&newest.shards).any(|(old, new)| last(new).is_some() && last(old) > last(new));
+        ensure!(
+            !has_more,
+            "backup {id} has later records than the newest, {}, so a copy of the cluster made one of them, or it was rolled back; \
+             choose either with --backup",
+            newest.id
+        );
+    }
+    Ok(())
 }
 
 /// Fails for a backup of a cluster that was still being restored, unless the operator has named it.

@@ -59,16 +59,12 @@ impl<'a> Requests<'a> {
         let saved_by_target = at_any_offset(target.cluster).await?;
         relatives.retain(|later| !manifest.history.iter().any(|history| history.inherited_deletes.contains(&later.id)));
         let mut source = saved_deletes(store, manifest.cluster()).await?;
-        let newest = if source.is_empty() { None } else { store.newest(manifest.cluster()).await? };
-        for backup in newest.iter().chain([manifest]).filter(|backup| backup.deletes.is_some()) {
-            // The newest backup may itself be a copy's.
-            let is_named = |id: &String| {
-                manifest.deletes.iter().any(|deletes| deletes.pending.contains(id))
-                    || [backup, manifest].iter().flat_map(|it| &it.history).any(|it| it.inherited_deletes.contains(id))
-            };
-            let disowned = source.extract_if(.., |saved| backup.horizon().disowns(saved) && !is_named(&saved.id));
-            relatives.extend(disowned.map(|saved| saved.for_backup(manifest.ended)));
-        }
+        // Only this backup is asked, because any other may be a copy's.
+        let (horizon, is_finished) =
+            (manifest.horizon(), |id: &String| manifest.history.iter().any(|it| it.inherited_deletes.contains(id)));
+        let disowned = source
+            .extract_if(.., |saved| manifest.deletes.is_some() && horizon.disowns(saved) && !is_finished(&saved.id));
+        relatives.extend(disowned.map(|saved| saved.for_backup(manifest.ended)));
         let target = target.history().await?.unwrap_or_default().deletes;
         Ok(Self { manifest, source, relatives, saved_by_target, target })
     }
@@ -121,9 +117,8 @@ impl<'a> Requests<'a> {
     /// Names the requests that a copy may have saved before the store had markers. They look like the source's own, so they apply.
     pub(super) fn name_unconfirmed(&self) {
         let manifest = self.manifest;
-        let is_confirmed = |saved: &SavedDelete| match &manifest.history {
-            Some(history) => manifest.may_hold(saved) || history.inherited_deletes.contains(&saved.id),
-            None => manifest.horizon().deletes.pending.contains(&saved.id),
+        let is_confirmed = |saved: &SavedDelete| {
+            manifest.history.iter().any(|it| manifest.may_hold(saved) || it.inherited_deletes.contains(&saved.id))
         };
         for SavedDelete { id, request, .. } in self.source.iter().filter(|saved| !is_confirmed(saved)) {
             eprintln!(
