@@ -405,4 +405,9 @@ async fn the_backup_of_a_copy_that_is_behind_its_original_does_not_pass_for_the_
     target.start_all().await;
     let refusal = target.run_failing(&["restore", "--from", &store, "--to", &target.url(1)]).await;
     assert!(refusal.contains("has later records than the newest"), "{refusal}");
+
+    original.run(&["backup", "run", &store, "--node", &original.url(1)]).await;
+    let output = target.command(&["restore", "--from", &store, "--to", &target.url(1)]).await;
+    assert!(String::from_utf8_lossy(&output.stderr).contains("if a copy made backup"), "{output:?}");
+    assert_eq!(target.sorted_lines(STREAM).await, ["kept", "later"]);
 }

@@ -85,8 +85,10 @@ pub(crate) async fn unambiguous(
 }
 
 /// Fails if a backup from before the store had markers is ahead of the `newest`. A copy backs up under its original's id there.
+/// One that is ahead looks like the original at a later time, so the operator is told.
 async fn check_one_history(store: &BackupStore, newest: &BackupManifest) -> Result<()> {
     let last = |shard: &BackupShardEntry| shard.segments.last().map(|it| it.to).max(shard.lists.last().map(|it| it.to));
+    let mut has_earlier = false;
     for id in store.backups().await?.into_iter().rev() {
         let earlier = match store.manifest(&id).await {
             Ok(it) if it.cluster == newest.cluster && it.history.is_none() && it.ended < newest.began => it,
@@ -98,8 +100,18 @@ async fn check_one_history(store: &BackupStore, newest: &BackupManifest) -> Resu
             earlier.shards.iter().zip(&newest.shards).any(|(old, new)| last(new).is_some() && last(old) > last(new));
         ensure!(
             !has_more,
-            "backup {id} has later records than the newest, {}, so a copy of the cluster made one of them, or it was rolled back; \
-             choose either with --backup",
+            "backup {id} ({}) has later records than the newest, {} ({}), so a copy of the cluster made one of them, or it was rolled \
+             back; choose either with --backup",
+            pluralize(earlier.records(), "records"),
+            newest.id,
+            pluralize(newest.records(), "records")
+        );
+        has_earlier = true;
+    }
+    if has_earlier {
+        eprintln!(
+            "note: before the upgrade to 0.3.0, the store did not tell the cluster from its copies; if a copy made backup {}, name \
+             another with --backup",
             newest.id
         );
     }

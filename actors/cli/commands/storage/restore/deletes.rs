@@ -123,7 +123,7 @@ impl<'a> Requests<'a> {
         for SavedDelete { id, request, .. } in self.source.iter().filter(|saved| !is_confirmed(saved)) {
             eprintln!(
                 "note: applying the delete request of {} at {}; if a copy of the cluster made it, remove deletes/{} from the store, and \
-                 restore into a new cluster",
+                 restore a backup of the original into a new cluster",
                 escaped(&request.requested_by),
                 to_rfc3339(request.created),
                 escaped(&SavedDelete::object(manifest.cluster(), id))
