@@ -611,6 +611,16 @@ impl SimNode {
         }
     }
 
+    /// The decision to quarantine may reach the disk although the process dies or its sync fails, so only the next start shows it.
+    fn open_data_dir(&self, opened: DataDirId) {
+        let earlier = self.state().data_dir_id.filter(|id| *id != opened);
+        let is_aside = |id| self.disk().list(&format!("aside-{id}")).is_ok_and(|names| !names.is_empty());
+        if self.has_lost_data() && !self.state().is_duplicate && earlier.is_some_and(is_aside) {
+            self.reset_data(None, "older folder set aside");
+        }
+        self.state().open_data_dir(opened);
+    }
+
     async fn start(&self) -> Result<(RunningNode, NodeHandle), BootError> {
         let disk = self.disk();
         if let Some(operations) = self.state().recovery_power.take() {
@@ -638,7 +648,7 @@ impl SimNode {
             config.cluster.shards += 1;
         }
         data_dir.check_shards(config.cluster.shards)?;
-        self.state().open_data_dir(data_dir.identity.identity.store);
+        self.open_data_dir(data_dir.identity.identity.store);
         if !self.state().is_duplicate {
             self.observed.node_started(self.id, data_dir.identity.identity.store, disk.clone());
         }

@@ -240,6 +240,15 @@ fn a_clone_from_before_the_join_exits() {
     assert_plan_passes("clone-before-the-join.json");
 }
 
+/// Bug in the simulation (seed 9328461): a node recorded its quarantine although the sync failed, and so exited with another reason. It
+/// restarted with an empty directory, which was still taken for the older copy and never replaced.
+///
+/// Fix: the simulation also looks for the quarantined directory at each start.
+#[test]
+fn a_node_whose_quarantine_outlives_a_failed_sync_is_replaced() {
+    assert_plan_passes("quarantine-after-a-failed-sync.json");
+}
+
 /// Bug (seed 10750592): a peer died while its link actor was down after a panic. The node kept announcing that it reached that peer, so
 /// all others took their own links for broken, and it kept its leaderships on a slow disk.
 ///
