@@ -300,7 +300,7 @@ async fn a_request_that_is_due_stays_hidden_until_an_original_could_have_swept_u
         std::fs::write(&file, settings.replace("grace = '0s'", &format!("grace = '0s'\ndeadline = '{deadline}'")))
             .unwrap();
         world.run(&["config", "reload", "--node", &node]).await;
-        // This holds the request up until the restart, which leaves open who has removed the decoy.
+        // The missing decoy blocks the request. After the restart, the node cannot tell who removed it.
         std::fs::remove_file(files(tier.path(), "index-decoy").remove(0)).unwrap();
         world.run(&["delete", STREAM, "--since", "1d", "--yes", "--node", &node]).await;
         world.cluster.node(1).kill().unwrap();

@@ -85,7 +85,7 @@ pub(crate) async fn unambiguous(
 }
 
 /// Fails if a backup from before the store had markers is ahead of the `newest`. A copy backs up under its original's id there.
-/// One that is ahead looks like the original at a later time, so the operator is told.
+/// A copy with more records looks like the original at a later time, so that case only prints a note.
 async fn check_one_history(store: &BackupStore, newest: &BackupManifest) -> Result<()> {
     let last = |shard: &BackupShardEntry| shard.segments.last().map(|it| it.to).max(shard.lists.last().map(|it| it.to));
     let mut has_earlier = false;
