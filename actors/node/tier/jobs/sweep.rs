@@ -188,7 +188,9 @@ impl Sweeper {
         let held = due.extract_if(.., |name| held_until.is_some() && !is_upload(name));
         let held: BTreeSet<String> = held.map(|name| dir_of(&name).to_owned()).collect();
         let removal_time = context.removal_time();
-        let time_left = |name: &String| waits.time_left(name, delay, removal_time);
+        // The decoy's wait may have begun again after that of an object.
+        let decoy_left = verdict.held_until.map_or(Duration::ZERO, |until| until - Instant::now());
+        let time_left = |name: &String| Some(waits.time_left(name, delay, removal_time)?.max(decoy_left));
         due.extend(kept.extract_if(.., |name| time_left(name) == Some(Duration::ZERO)));
         report_unaccounted(worker, shard, &kept);
 
