@@ -206,3 +206,27 @@ async fn a_node_of_another_cluster_is_rejected_with_both_cluster_ids() {
     println!("{}", world.run(&["node", "add", &url, "--to", &world.url(1)]).await);
     world.start_node(other).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wiped_node_is_replaced_although_its_cluster_file_lists_no_member() {
+    let mut world = TestCluster::prepare_shards(3, 2, "", "");
+    world.start_all().await;
+    let (stream, lines) = (r#"{app="a"}"#, ["kept".to_owned()]);
+    world.store(1, stream, &lines).await;
+    // Node 1 normally opens all of its connections, and node 3 none.
+    for wiped in [1, 3] {
+        let own = world.use_private_cluster_file(wiped);
+        for other in (1..=3).filter(|other| *other != wiped) {
+            world.edit_config(&own, &format!("id = {other}\n"), &format!("id = 1{other}\n"));
+        }
+        let node = world.cluster.node(wiped);
+        node.kill().unwrap();
+        fs::remove_dir_all(&node.data).unwrap();
+        node.start().unwrap();
+        wait_until("the wiped node responds", WAIT_TIMEOUT, || world.node_report(wiped)).await;
+        world.run(&["node", "replace", &world.url(wiped), "--node", &world.url(2)]).await;
+        world.wait_for_placement(2, 3, &[1, 2, 3].into()).await;
+        world.wait_until_ready(wiped).await;
+        assert_eq!(world.query(wiped, stream).await, lines);
+    }
+}

@@ -402,3 +402,11 @@ fn a_retry_is_recognized_after_a_leader_whose_clock_was_days_behind() {
 fn a_wiped_node_joins_after_its_configured_peers_are_lost() {
     assert_plan_passes("configured-peers-lost.json");
 }
+
+/// Bug (seed 9328707): the same, but the configured peers were gone before the node started, so none of them named a member.
+///
+/// Fix: a node without a cluster accepts connections from unknown nodes, and joins through one that has admitted it.
+#[test]
+fn a_wiped_node_joins_through_members_that_it_has_never_heard_of() {
+    assert_plan_passes("only-unknown-members.json");
+}

@@ -164,7 +164,9 @@ impl ClusterFormation {
         }
         // An uninitialized node that is not configured must not keep the configured ones from forming a cluster.
         let members = if hello.claim.is_some() { self.members_to_dial() } else { self.membership.as_ref() };
+        let admits = |claim: &ClaimedCluster| claim.roll.has_member(self.settings.node, self.identity.store);
         let known = self.settings.initial.contains(&hello.node)
+            || self.membership.is_none() && self.valid_claim(&hello).is_some_and(admits)
             || hello.node == self.settings.node
             || members.is_some_and(|membership| membership.nodes.contains_key(&hello.node));
         if self.peers.get(&hello.node).is_some_and(|before| before.boot > hello.boot) {

@@ -65,7 +65,7 @@ fn three_uninitialized_nodes_form_a_cluster_once_all_are_connected() {
 }
 
 #[test]
-fn a_wiped_node_is_admitted_through_a_member_that_only_a_lost_peer_has_named() {
+fn a_wiped_node_is_admitted_through_a_member_that_its_cluster_file_omits() {
     let entry = |store, replica| MembershipEntry { store, replica: ReplicaId(replica), address: "host:1".to_owned() };
     let with_first = |applied, store| {
         membership(applied, |nodes| {
@@ -79,6 +79,13 @@ fn a_wiped_node_is_admitted_through_a_member_that_only_a_lost_peer_has_named() {
     let admitted = with_first(6, data_dir_id(1));
     wiped.on_hello(hello(&member_with(4, &admitted))).unwrap();
     assert_eq!(wiped.decide(), FormationDecision::Form(JoinRecord { formed: formed(3), joined: Some(admitted) }));
+
+    // An unknown node counts only once its cluster has admitted this directory.
+    let mut alone = formation(1, 3);
+    alone.on_hello(hello(&member_with(4, &with_first(5, DataDirId(7))))).unwrap_err();
+    assert_eq!(alone.decide(), formation(1, 3).decide());
+    alone.on_hello(hello(&member_with(4, &with_first(6, data_dir_id(1))))).unwrap();
+    assert_eq!(alone.decide(), wiped.decide());
 
     // If all nodes are wiped instead, the configured ones form a new cluster.
     for node in 2..=4 {

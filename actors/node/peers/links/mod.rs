@@ -14,7 +14,7 @@ pub(crate) mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use millpond_core::class::ErrorClass;
 use millpond_core::cluster::ClusterState;
 use millpond_core::config::Config;
 use millpond_core::id::{BootId, DataDirId, NodeId, ShardId};
+use millpond_core::limits::NODES_MAX;
 use millpond_core::link::{FrameHeader, LinkError};
 pub use millpond_core::link::{LinkCounters, LinkIncarnation, RpcFault, RpcFaultCode, RpcMethod};
 use millpond_core::placement::MemberState;
@@ -190,8 +191,11 @@ struct LinksShared {
     configured: BTreeMap<NodeId, String>,
     /// The current configuration, whose addresses take precedence over all others.
     config: OnceLock<watch::Receiver<Arc<Config>>>,
-    /// The addresses of cluster members that peers have reported. For a joining node, this may be the only way to find the leader.
+    /// The addresses of cluster members that peers have reported. For a joining node, this may be the only way to find the leader. An unknown
+    /// node that has connected to this one has an empty address.
     discovered: watch::Sender<BTreeMap<NodeId, String>>,
+    /// Whether unknown nodes may connect, because this one has no cluster yet and its configured peers may all be gone.
+    accepts_unknown: AtomicBool,
     /// The current peers. Written when a peer is added or removed, and borrowed briefly on every send.
     peer_set: watch::Sender<PeerSet>,
     cluster: OnceLock<watch::Receiver<Arc<ClusterState>>>,
@@ -229,6 +233,7 @@ impl PeerLinks {
                 cluster: OnceLock::new(),
                 configured,
                 discovered: received,
+                accepts_unknown: AtomicBool::new(false),
                 peer_set,
                 duplicate,
                 unroutable_frames,
@@ -270,10 +275,31 @@ impl PeerLinks {
     /// Sets the cluster members learned from peers, replacing the previous list. They are treated like configured peers.
     pub fn set_discovered_peers(&self, nodes: BTreeMap<NodeId, String>) {
         self.shared.discovered.send_if_modified(|received| {
+            let unknown =
+                received.clone().into_iter().filter(|(_, address)| address.is_empty() && self.accepts_unknown());
+            let nodes = unknown.chain(nodes).collect();
             let news = *received != nodes;
             *received = nodes;
             news
         });
+    }
+
+    /// Sets whether an unknown node becomes a peer by connecting. The transport still checks its cookie and certificate.
+    pub(crate) fn set_accepts_unknown(&self, accepts: bool) {
+        self.shared.accepts_unknown.store(accepts, Ordering::Relaxed);
+    }
+
+    fn accepts_unknown(&self) -> bool {
+        self.shared.accepts_unknown.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if `node` may have a connection to this node.
+    pub(crate) fn accepts(&self, node: NodeId) -> bool {
+        self.is_peer(node) || self.accepts_unknown() && node != self.shared.node
+    }
+
+    pub(crate) fn can_dial(&self, node: NodeId) -> bool {
+        self.watch(node).is_some_and(|report| !report.borrow().address.is_empty())
     }
 
     /// Subscribes to the addresses of the cluster members that peers have reported.
@@ -358,6 +384,14 @@ impl PeerLinks {
     /// Routes a frame from the transport to the sender's peer link.
     pub fn receive_frame(&self, frame: PeerFrame) {
         let taken = FrameHeader::decode(&frame.header).and_then(|header| {
+            if self.accepts_unknown() && header.to == self.shared.node && !self.is_peer(header.from) {
+                // The frame is lost, and the new link begins with a handshake.
+                self.shared.discovered.send_if_modified(|nodes| {
+                    let is_new = !nodes.contains_key(&header.from) && nodes.len() < NODES_MAX;
+                    is_new && nodes.insert(header.from, String::new()).is_none()
+                });
+                return Ok(());
+            }
             let misaddressed = LinkError::Misaddressed { from: header.from, to: header.to };
             let known = self.shared.peer_set.borrow();
             let peer = known.peers.get(&header.from).filter(|_| header.to == self.shared.node);

@@ -60,7 +60,7 @@ pub(super) enum DialError {
     Tls(String),
     /// The peer rejected the connection after this node identified itself.
     #[error("connection rejected: {0}")]
-    Rejected(Box<str>),
+    Rejected(ConnectionRejectReason),
     /// The peer is already connected to another process with this node's ID.
     #[error("connection rejected: another process with this node ID is running at {0}")]
     DuplicateProcess(String, Option<DataDirId>),
@@ -156,7 +156,7 @@ impl ConnectorActor {
 
     fn attempt(&mut self, myself: &SelfRef<ConnectorMessage>, node: NodeId) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        if peer.connected || peer.trying {
+        if peer.connected || peer.trying || peer.address.is_empty() {
             return;
         }
         peer.retry_timer = None;
@@ -220,14 +220,29 @@ impl ConnectorActor {
 }
 
 /// Connects to a peer and identifies this node. Returns the connection if this node has the lower ID. Otherwise the connection only asks
-/// the peer to dial back, and this returns `None`.
+/// the peer to dial back, and this returns `None`, unless the peer is a member that has lost this node's address with its data directory.
 async fn dial(
     shared: &TransportShared,
     peer: NodeId,
     address: &str,
 ) -> Result<Option<MaybeTlsStream<TcpStream>>, DialError> {
+    if shared.config.node > peer {
+        match dial_for(ConnectionPurpose::Knock, shared, peer, address).await {
+            Err(DialError::Rejected(ConnectionRejectReason::UnknownNode))
+                if shared.links.data_dir_of(peer).is_some() => {}
+            outcome => return outcome.map(|_| None),
+        }
+    }
+    dial_for(ConnectionPurpose::Session, shared, peer, address).await.map(Some)
+}
+
+async fn dial_for(
+    purpose: ConnectionPurpose,
+    shared: &TransportShared,
+    peer: NodeId,
+    address: &str,
+) -> Result<MaybeTlsStream<TcpStream>, DialError> {
     let config = &shared.config;
-    let purpose = if config.node < peer { ConnectionPurpose::Session } else { ConnectionPurpose::Knock };
     let mut wire = connect_with_tls_fallback(config.tls.as_ref(), peer, address).await?;
     let cluster = cluster_name_hash(&config.cluster);
     wire.write_all(&ConnectionPreamble { purpose, from: config.node, to: peer, cluster }.encode()).await?;
@@ -239,10 +254,10 @@ async fn dial(
             // The peer reports a connected process with this node's ID. Compare boot IDs, because it may be this very process if the
             // request was delayed.
             Ok(twin) if twin.boot != config.boot => DialError::DuplicateProcess(twin.address, twin.data_dir),
-            Ok(_) | Err(_) => DialError::Rejected(reason.to_string().into()),
+            Ok(_) | Err(_) => DialError::Rejected(reason),
         });
     }
-    Ok((purpose == ConnectionPurpose::Session).then_some(wire))
+    Ok(wire)
 }
 
 async fn connect(address: &str) -> io::Result<TcpStream> {
@@ -402,14 +417,15 @@ fn validate_preamble(
     preamble: ConnectionPreamble,
 ) -> Result<ConnectionPreamble, ConnectionRejectReason> {
     let config = &shared.config;
-    let lower = preamble.from < config.node;
+    let (lower, can_dial) = (preamble.from < config.node, shared.links.can_dial(preamble.from));
+    let is_session = preamble.purpose == ConnectionPurpose::Session;
     if preamble.cluster != cluster_name_hash(&config.cluster) {
         Err(ConnectionRejectReason::WrongCluster)
     } else if preamble.to != config.node {
         Err(ConnectionRejectReason::WrongNode)
-    } else if !shared.links.is_peer(preamble.from) {
+    } else if !(can_dial || is_session && shared.links.accepts(preamble.from)) {
         Err(ConnectionRejectReason::UnknownNode)
-    } else if lower != (preamble.purpose == ConnectionPurpose::Session) {
+    } else if can_dial && lower != is_session {
         Err(ConnectionRejectReason::WrongDirection)
     } else if config
         .tls

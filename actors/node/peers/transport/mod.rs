@@ -111,7 +111,7 @@ impl TransportShared {
     /// Closes the connections to nodes that are no longer peers.
     fn disconnect_removed_peers(&self) {
         let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
-        for (_, route) in routes.iter().filter(|(node, _)| !self.links.is_peer(**node)) {
+        for (_, route) in routes.iter().filter(|(node, _)| !self.links.accepts(**node)) {
             route.session.stop(Some(PEER_REMOVED.to_owned()));
         }
     }

@@ -173,7 +173,7 @@ impl SessionsState {
     ) {
         let label = stream.peer_label();
         let Some((peer, address)) = label.as_deref().and_then(parse_label) else { return };
-        if !self.arguments.shared.links.is_peer(peer) {
+        if !self.arguments.shared.links.accepts(peer) {
             // The peer was removed just after the connection was established.
             return;
         }
@@ -220,7 +220,7 @@ impl SessionsState {
         let newer = self.sessions.values().any(|session| {
             session.authenticated && session.peer == node && session.boot.is_some_and(|connected| connected > boot)
         });
-        self.arguments.shared.links.is_peer(node) && !newer
+        self.arguments.shared.links.accepts(node) && !newer
     }
 
     /// Closes the peer's older sessions. They must be broken, or the peer would not have opened a new one.
@@ -254,7 +254,7 @@ impl SessionsState {
             let route = PeerRoute { session: session.actor.clone(), gateway, address: session.address.clone(), since };
             let shared = &self.arguments.shared;
             shared.set_route(session.peer, Some(route));
-            if !shared.links.is_peer(session.peer) {
+            if !shared.links.accepts(session.peer) {
                 // The node is no longer a peer. This is checked after its connection is added to the routes, so that a concurrent removal
                 // is caught either here or by the connector actor.
                 session.actor.stop(Some(PEER_REMOVED.to_owned()));
