@@ -99,6 +99,11 @@ async fn check_metrics_and_errors(world: &TestCluster, start: SystemTime) {
     assert!(matches!(&pushed, Err(Error::Rejected(rejection)) if rejection.stored == 1), "{pushed:?}");
     assert!(matches!(client.tail("{").await, Err(Error::Refused { status: 400, .. })));
     assert!(matches!(client.query(&count, start..later).all().await, Err(Error::Refused { status: 400, .. })));
+    let coded =
+        builder(world).client_certificate(file("admin.pem"), file("admin.key")).error_codes(true).build().unwrap();
+    for error in [coded.tail("{").await.unwrap_err(), coded.query_instant("{", later).await.unwrap_err()] {
+        assert_eq!(error.code(), Some(millpond_client::ErrorCode::QuerySyntax), "{error}");
+    }
     let anonymous = builder(world).build().unwrap();
     assert!(matches!(anonymous.push(&records[..1]).await, Err(Error::Refused { status: 401, .. })));
 }

@@ -112,6 +112,13 @@ impl ClientBuilder {
         self
     }
 
+    /// Returns [`Error::RefusedWithCode`] instead of [`Error::Refused`], so that [`Error::code`] tells apart the causes of one status, such
+    /// as a syntax error and the series limit. It is off by default, because programs for 0.2.0 match the other variant.
+    pub fn error_codes(mut self, enable: bool) -> Self {
+        self.retry.keeps_codes = enable;
+        self
+    }
+
     /// Calls `observer` for each failed attempt that is going to be retried.
     pub fn on_retry(mut self, observer: impl Fn(&FailedAttempt) + Send + Sync + 'static) -> Self {
         self.retry.observer = Some(Arc::new(observer));

@@ -7,6 +7,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 use tokio::time::{Instant, sleep};
 
+use crate::ErrorCode;
 use crate::access::Access;
 use crate::balancer::{Balancer, NodeHealth, NodeOutcome, RetryHint, TieBreak, retry_delay};
 use crate::error::{Error, FailedAttempt, Rejection};
@@ -17,17 +18,26 @@ use crate::random;
 
 type RetryObserver = Arc<dyn Fn(&FailedAttempt) + Send + Sync>;
 
-/// Which failures are retried, and for how long.
+/// Which failures are retried, for how long, and how the others are reported.
 #[derive(Clone)]
 pub(crate) struct RetryPolicy {
     pub(crate) duration: Duration,
     pub(crate) includes_unauthorized: bool,
+    pub(crate) keeps_codes: bool,
     pub(crate) observer: Option<RetryObserver>,
 }
 
 impl RetryPolicy {
     pub(crate) fn new(duration: Duration) -> Self {
-        Self { duration, includes_unauthorized: false, observer: None }
+        Self { duration, includes_unauthorized: false, keeps_codes: false, observer: None }
+    }
+
+    pub(crate) fn refusal(&self, status: u16, code: ErrorCode, message: String) -> Error {
+        if self.keeps_codes {
+            Error::RefusedWithCode { status, code, message }
+        } else {
+            Error::Refused { status, message }
+        }
     }
 
     pub(crate) fn observe(&self, failed: &FailedAttempt) {
@@ -203,7 +213,7 @@ impl Dispatcher {
                 let may_get_access = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
                     && (self.0.access.has_new_token(used) || policy.includes_unauthorized);
                 if !response.is_transient() && !may_get_access {
-                    return Err(Error::Refused { status: status.as_u16(), message });
+                    return Err(policy.refusal(status.as_u16(), ErrorDetails::read(&response).code, message));
                 }
                 (Some(status.as_u16()), format!("{status}: {message}"))
             }

@@ -23,6 +23,17 @@ pub enum Error {
         /// The node's explanation.
         message: String,
     },
+    /// Takes the place of [`Self::Refused`] with [`error_codes`](crate::ClientBuilder::error_codes).
+    #[error("refused with status {status}: {message}")]
+    #[non_exhaustive]
+    RefusedWithCode {
+        /// The HTTP status code.
+        status: u16,
+        /// The cause.
+        code: ErrorCode,
+        /// The node's explanation.
+        message: String,
+    },
     /// No node served the request in time. A push may have been stored anyway, in whole or in part.
     #[error("no node served the request within {:.1} s; last error: {last}", after.as_secs_f64())]
     Unavailable {
@@ -37,10 +48,12 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns the code of the last error response, if there was one. For [`Error::Refused`], it is the general code of the status.
+    /// Returns the code of the last error response, if there was one. For [`Error::Refused`], it is the general code of the status; see
+    /// [`error_codes`](crate::ClientBuilder::error_codes).
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Rejected(rejection) => Some(rejection.code),
+            Self::RefusedWithCode { code, .. } => Some(*code),
             Self::Refused { status, .. } => Some(ErrorCode::of_status(*status)),
             Self::Unavailable { last, .. } => last.status.map(ErrorCode::of_status),
             Self::Invalid(_) | Self::Response(_) => None,

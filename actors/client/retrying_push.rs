@@ -89,9 +89,10 @@ impl RetryingPushClient {
             Err(RequestError::Unavailable { after, last }) => {
                 Err(PushError::Unconfirmed { nodes: self.dispatcher.urls().to_vec(), after, last: last.to_string() })
             }
-            Err(RequestError::Refused { status, message: text }) => {
-                Err(PushError::Refused { status: StatusCode::from_u16(status).expect("it was a status"), text })
-            }
+            Err(
+                RequestError::Refused { status, message: text }
+                | RequestError::RefusedWithCode { status, message: text, .. },
+            ) => Err(PushError::Refused { status: StatusCode::from_u16(status).expect("it was a status"), text }),
             Err(error @ (RequestError::Invalid(_) | RequestError::Response(_))) => {
                 Err(PushError::Refused { status: StatusCode::BAD_REQUEST, text: error.to_string() })
             }

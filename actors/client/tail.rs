@@ -80,7 +80,7 @@ impl Client {
             let credentials = transport.credentials.clone().header(CATEGORIZE.0, CATEGORIZE.1);
             let open = async {
                 let mut socket = Box::new(credentials.open_websocket(&url).await.map_err(handshake_error)?.0);
-                let first = next_frame(&mut socket).await?.map_err(AttemptError::NoResponse)?;
+                let first = next_frame(&mut socket, self).await?.map_err(AttemptError::NoResponse)?;
                 Ok((node, socket, first))
             };
             timeout(transport.deadline, open).await.unwrap_or(Err(AttemptError::TimedOut(transport.deadline)))
@@ -104,7 +104,7 @@ impl Tail {
                 self.reconnect().await?;
                 continue;
             };
-            let frame = timeout_at(self.last_frame + TAIL_SILENCE_MAX, next_frame(socket)).await;
+            let frame = timeout_at(self.last_frame + TAIL_SILENCE_MAX, next_frame(socket, &self.client)).await;
             match frame.unwrap_or_else(|_| Ok(Err(format!("no heartbeat for {TAIL_SILENCE_MAX:?}")))) {
                 Ok(Ok(frame)) => {
                     self.outage = None;
@@ -167,14 +167,14 @@ fn handshake_error(error: SocketError) -> AttemptError {
 }
 
 /// Waits for the next frame, which may be an empty heartbeat. The inner error says why the connection ended, if another may do better.
-async fn next_frame(socket: &mut Socket) -> Result<Result<Frame, String>, Error> {
+async fn next_frame(socket: &mut Socket, client: &Client) -> Result<Result<Frame, String>, Error> {
     loop {
         let reason = match socket.next().await {
             Some(Ok(Message::Text(text))) => return Frame::parse(&text).map(Ok),
             Some(Ok(Message::Binary(_) | Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => continue,
             Some(Ok(Message::Close(Some(close)))) if is_cancellation(&close) => {
                 // A cancelled query gets this status.
-                return Err(Error::Refused { status: 422, message: close.reason.to_string() });
+                return Err(client.retry.refusal(422, crate::ErrorCode::QueryCancelled, close.reason.to_string()));
             }
             Some(Ok(Message::Close(Some(close)))) => format!("the node closed the tail: {}", close.reason),
             Some(Ok(Message::Close(None))) | None => "the node closed the tail".to_owned(),

@@ -43,7 +43,11 @@ pub(super) fn spawn(
         observed.progress().last_error = Some(failed.to_string());
         policy.observe(failed);
     };
-    let retry = RetryPolicy { duration: REPORT_AFTER, includes_unauthorized: true, observer: Some(Arc::new(observer)) };
+    let retry = RetryPolicy {
+        includes_unauthorized: true,
+        observer: Some(Arc::new(observer)),
+        ..RetryPolicy::new(REPORT_AFTER)
+    };
     let client = Client { dispatcher: client.dispatcher.detached(), retry, query_timeout: client.query_timeout };
     let sender = Sender { client, labels, queue, events, on_error, complained: None };
     // The runtime is built on the thread, because dropping one panics inside another, which the caller may be in.
@@ -155,7 +159,9 @@ impl Sender {
                 Error::Unavailable { .. } if self.events.is_closed() => return Err(Abandoned),
                 Error::Unavailable { .. } => {}
                 Error::Rejected(rejection) => return Ok(rejection.stored.min(batch.records() - 1)),
-                Error::Invalid(_) | Error::Refused { .. } | Error::Response(_) => return Ok(0),
+                Error::Invalid(_) | Error::Refused { .. } | Error::RefusedWithCode { .. } | Error::Response(_) => {
+                    return Ok(0);
+                }
             }
         }
     }
