@@ -23,7 +23,7 @@ use crate::backup::{peer, rollback};
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::fence_all;
 use crate::runtime::env::store::{ObjectStore, StoreErrorKind};
-use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError};
+use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError, marked_tiers};
 use crate::tier::descriptions::{Descriptions, described, unless_damaged};
 use crate::tier::{FormerTier, TierDirectory};
 
@@ -117,6 +117,8 @@ pub struct Adoption {
     unread_stores: Vec<String>,
     /// The id of the cluster's newest backup in the store.
     newest_backup: Option<String>,
+    /// Whether the cluster has never used the store, and others have.
+    has_only_foreign_data: bool,
 }
 
 impl StorageHandle {
@@ -130,21 +132,21 @@ impl StorageHandle {
         }
         let mut adoption = Adoption::default();
         let is_own = self.context.tier.directory_url().is_some_and(|own| url.is(&own));
-        let newest_backup = match FormerTier::get(cluster.catalogue(), url.as_str())?.filter(|_| !is_own) {
+        match FormerTier::get(cluster.catalogue(), url.as_str())?.filter(|_| !is_own) {
             _ if self.is_tier(url) => {
                 adoption = self.adopt_tier(&cluster, request).await?;
                 // Backups may have been made to the same URL.
                 let has_backups = locations::known_urls(&cluster)?.iter().any(|known| url.is(known.as_str()));
-                if has_backups { self.adopt_backups(&cluster, url, request).await } else { Ok(None) }
+                if has_backups { self.adopt_backups(&cluster, url, request, &mut adoption).await } else { Ok(()) }
             }
-            Some(former) => self.adopt_former(former, request).await.map(|()| None),
-            None => self.adopt_backups(&cluster, url, request).await,
+            Some(former) => self.adopt_former(former, request).await,
+            None => self.adopt_backups(&cluster, url, request, &mut adoption).await,
         }?;
         // A repeated request names them too, because the first response may have been lost.
         let renewed =
             hidden_deletes(&*self.current_cluster().await?)?.into_iter().filter(|own| own.value.renewed.is_some());
         let renewed_deletes = renewed.filter_map(|own| Some(SavedDelete::new(cluster.id()?, own).summary())).collect();
-        Ok(Adoption { renewed_deletes, newest_backup, ..adoption })
+        Ok(Adoption { renewed_deletes, ..adoption })
     }
 
     async fn adopt_tier(&self, cluster: &ClusterState, request: &AdoptRequest) -> Outcome<Adoption> {
@@ -220,7 +222,8 @@ impl StorageHandle {
         }
         self.set_directory(TierDirectory { is_read_only: false, ..directory }).await?;
         let unapplied_deletes = unapplied.iter().map(SavedDelete::summary).collect();
-        Ok(Adoption { unapplied_deletes, unread_stores, ..Adoption::default() })
+        let has_only_foreign_data = !is_used && marked_tiers(&*store).await?.iter().any(|it| *it != directory.id);
+        Ok(Adoption { unapplied_deletes, unread_stores, has_only_foreign_data, ..Adoption::default() })
     }
 
     /// Completes a description's requests from the backup stores, which keep a query for as long as a backup has the records.
@@ -341,7 +344,8 @@ impl StorageHandle {
         cluster: &ClusterState,
         url: &BackupStoreUrl,
         request: &AdoptRequest,
-    ) -> Outcome<Option<String>> {
+        adoption: &mut Adoption,
+    ) -> Outcome {
         let mut is_known = locations::is_scheduled(&self.context, url)
             || locations::known_urls(cluster)?.iter().any(|known| url.is(known.as_str()));
         let store = locations::open_store(&self.context, url.clone(), false).await.ok();
@@ -375,7 +379,7 @@ impl StorageHandle {
             return Err(Refused(
                 if self.former_tiers(cluster.catalogue()).await?.0.iter().any(|former| url.is(former)) {
                     format!(
-                        "{url} is a copy that a recovery or a restore made for another cluster. If none uses it, remove it with the store's tools"
+                        "{url} belongs to another cluster, or to an abandoned recovery or restore. If none uses it, remove it with the store's tools"
                     )
                 } else {
                     format!("{url} has no backups, and is no store of this cluster{tier}; check its spelling")
@@ -390,7 +394,9 @@ impl StorageHandle {
         let is_empty = if let Some(store) = &store { store.is_unused().await? } else { true };
         check_mounted(is_empty, request)?;
         locations::adopt(&self.context, url, store.as_ref(), has_backups).await?;
-        Ok(newest)
+        adoption.has_only_foreign_data |= !is_known && newest.is_none();
+        adoption.newest_backup = newest;
+        Ok(())
     }
 
     /// Applies a store's delete requests that this cluster does not know, or returns them if they are to be ignored.

@@ -835,3 +835,20 @@ async fn an_attachment_revives_no_cancelled_request_and_asks_about_those_of_an_e
     source.change_store(&["adopt", &tier, "--later-deletes", "apply"]).await.unwrap();
     assert_eq!(records_of(&source.world, "api").await.len(), EACH);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_that_has_started_afresh_says_that_it_does_not_reach_the_records_of_its_predecessor() {
+    let mut source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    source.wait_until_attachable("40 records").await;
+    source.world.cluster.node(1).kill().unwrap();
+    fs::remove_dir_all(&source.world.cluster.node(1).data).unwrap();
+    source.world.start_node(1).await;
+    let node = source.world.url(1);
+    for store in ["tier", "backups"].map(|name| url(&source.path(name))) {
+        let output = source.world.run(&["store", "adopt", &store, "--node", &node]).await;
+        assert!(output.contains("neither reads nor deletes them"), "{output}");
+    }
+    let status = source.world.run(&["delete", "status", &source.delete_marked().await, "--node", &node]).await;
+    assert!(status.contains("old tier"), "{status}");
+}

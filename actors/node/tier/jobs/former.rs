@@ -52,9 +52,12 @@ impl StorageHandle {
         let Some(url) = tier.url() else { return outcome };
         let (store, mut family) = (tier.store().await?, ancestors(catalogue)?);
         family.extend(self.context.state.cluster().current().id());
+        // A cluster that has started afresh after losing its data directories has only the name of its predecessor.
+        let name = self.context.config().cluster.name.to_string();
+        let is_namesake = |other: &ClusterDescription| other.name == name && !family.contains(&other.cluster);
         for directory in marked_tiers(&*store).await? {
             match described::<ClusterDescription>(&*store, directory, ShardId::METADATA).await {
-                Ok(Some(other)) if !other.ancestors.is_disjoint(&family) => {
+                Ok(Some(other)) if !other.ancestors.is_disjoint(&family) || is_namesake(&other) => {
                     related.push(directory_url(&url, directory))
                 }
                 Ok(_) => {}
