@@ -169,6 +169,7 @@ fn a_search_waits_for_the_version_of_a_new_cluster() {
 ///
 /// Fix: an upload stops when its node loses the leadership, and a new leader sweeps again once the last request must have ended.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn the_upload_of_a_former_leader_leaves_no_orphans() {
     assert_plan_passes("upload-of-a-former-leader.json");
 }
@@ -177,6 +178,7 @@ fn the_upload_of_a_former_leader_leaves_no_orphans() {
 ///
 /// Fix: the installation takes the entries of reused segments from the newest local snapshot, under the directory's lock.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_segment_that_is_erased_during_a_transfer_is_installed_with_its_new_hash() {
     assert_plan_passes("erased-during-a-transfer.json");
 }
@@ -186,6 +188,7 @@ fn a_segment_that_is_erased_during_a_transfer_is_installed_with_its_new_hash() {
 ///
 /// Fix: it compares with the previous snapshot.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_transfer_is_not_blamed_for_an_entry_that_an_interrupted_erasure_left_outdated() {
     assert_plan_passes("erasure-interrupted-before-a-transfer.json");
 }
@@ -194,6 +197,7 @@ fn a_transfer_is_not_blamed_for_an_entry_that_an_interrupted_erasure_left_outdat
 ///
 /// Fix: participation is not judged until the duplicate has been turned away.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_duplicate_of_a_wiped_node_is_turned_away() {
     assert_plan_passes("duplicate-of-a-wiped-node.json");
 }
@@ -210,6 +214,7 @@ fn a_catch_up_stores_no_empty_reminder() {
 ///
 /// Fix: the end follows the latest clock, and the start of the alert.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_clock_that_is_behind_does_not_end_an_alert() {
     assert_plan_passes("alert-ended-by-a-slow-clock.json");
 }
@@ -236,6 +241,7 @@ fn an_evaluator_in_a_minority_computes_the_end_of_an_alert() {
 ///
 /// Fix: peers also report the original's data directory, by which the clone recognizes itself.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_clone_from_before_the_join_exits() {
     assert_plan_passes("clone-before-the-join.json");
 }
@@ -245,6 +251,7 @@ fn a_clone_from_before_the_join_exits() {
 ///
 /// Fix: the simulation also looks for the quarantined directory at each start.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_node_whose_quarantine_outlives_a_failed_sync_is_replaced() {
     assert_plan_passes("quarantine-after-a-failed-sync.json");
 }
@@ -254,6 +261,7 @@ fn a_node_whose_quarantine_outlives_a_failed_sync_is_replaced() {
 ///
 /// Fix: a link actor reports the loss of its peer however it ends.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_peer_that_dies_while_its_link_actor_is_down_is_forgotten() {
     assert_plan_passes("dead-behind-a-crashed-link.json");
 }
@@ -262,6 +270,7 @@ fn a_peer_that_dies_while_its_link_actor_is_down_is_forgotten() {
 ///
 /// Fix: the eraser waits for a download, and the current entries are also taken from the bundles that were written meanwhile.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_segment_that_is_erased_and_bundled_during_a_transfer_is_listed_as_it_is() {
     assert_plan_passes("bundled-during-a-transfer.json");
 }
@@ -270,6 +279,7 @@ fn a_segment_that_is_erased_and_bundled_during_a_transfer_is_listed_as_it_is() {
 ///
 /// Fix: a seal that fails for lack of space marks the disk as full.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_node_that_has_no_space_to_seal_gives_up_its_leaderships() {
     assert_plan_passes("no-space-to-seal.json");
 }
@@ -315,6 +325,7 @@ fn a_marker_that_lands_in_an_empty_mount_point_does_not_make_it_the_store() {
 ///
 /// Fix: they are at least as old as the shard has been idle.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_leader_with_a_slow_clock_seals_an_idle_shard() {
     assert_plan_passes("seal-under-a-slow-clock.json");
 }
@@ -323,6 +334,7 @@ fn a_leader_with_a_slow_clock_seals_an_idle_shard() {
 ///
 /// Fix: the time of requests is never before the median clock.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_leader_with_a_slow_clock_ends_a_grace_period_on_time() {
     assert_plan_passes("grace-under-a-slow-clock.json");
 }
@@ -332,6 +344,7 @@ fn a_leader_with_a_slow_clock_ends_a_grace_period_on_time() {
 ///
 /// Fix: the snapshotter retries those files until their lease ends.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_file_that_was_leased_during_an_installation_is_deleted_later() {
     assert_plan_passes("leased-during-an-installation.json");
 }
@@ -340,12 +353,14 @@ fn a_file_that_was_leased_during_an_installation_is_deleted_later() {
 ///
 /// Fix: such a node asks the sender to retry.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_node_without_a_majority_stores_no_record_from_the_future() {
     assert_plan_passes("future-record-without-a-majority.json");
 }
 
 /// Seed 12445441: the node never learns of later tokens, so it must refuse all of them.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_node_that_was_removed_while_it_was_down_decides_on_no_token() {
     assert_plan_passes("removed-while-down.json");
 }
@@ -355,6 +370,7 @@ fn a_node_that_was_removed_while_it_was_down_decides_on_no_token() {
 ///
 /// Fix: the leader first hears from a majority of the remaining voters.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_drain_does_not_rely_on_a_node_that_has_just_died() {
     assert_plan_passes("drain-just-after-a-death.json");
 }
@@ -363,6 +379,7 @@ fn a_drain_does_not_rely_on_a_node_that_has_just_died() {
 ///
 /// Fix: the clocks of a majority of the metadata group's voters suffice.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_working_cluster_with_half_of_its_members_decides_on_a_record_from_the_future() {
     assert_plan_passes("future-record-with-half-the-members.json");
 }
@@ -372,6 +389,7 @@ fn a_working_cluster_with_half_of_its_members_decides_on_a_record_from_the_futur
 ///
 /// Fix: a node remembers which run each recent generation belongs to.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn an_older_copy_is_detected_although_it_restarts_before_it_reaches_a_peer() {
     assert_plan_passes("older-copy-that-restarts.json");
 }
@@ -381,6 +399,7 @@ fn an_older_copy_is_detected_although_it_restarts_before_it_reaches_a_peer() {
 ///
 /// Fix: it keeps dialling, as the real connector does.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_clone_that_the_original_has_displaced_exits() {
     assert_plan_passes("displaced-clone.json");
 }
@@ -399,6 +418,7 @@ fn a_retry_is_recognized_after_a_leader_whose_clock_was_days_behind() {
 ///
 /// Fix: a node that waits also connects to the members that its peers have named.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_wiped_node_joins_after_its_configured_peers_are_lost() {
     assert_plan_passes("configured-peers-lost.json");
 }
@@ -407,6 +427,7 @@ fn a_wiped_node_joins_after_its_configured_peers_are_lost() {
 ///
 /// Fix: a node without a cluster accepts connections from unknown nodes, and joins through one that has admitted it.
 #[test]
+#[ignore = "slow; `just check-all` runs it"]
 fn a_wiped_node_joins_through_members_that_it_has_never_heard_of() {
     assert_plan_passes("only-unknown-members.json");
 }
