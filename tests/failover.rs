@@ -44,6 +44,7 @@ const READS: &[(&str, &str)] = &[
     ("tenant list --json", "{"),
     ("token list", "NAME"),
 ];
+const RULES: &str = "namespace: shop\ngroups: [{name: g, rules: [{alert: Paid, search: paid}]}]";
 const DELETE: &str = "delete {app=`gone`} --since 1h --yes --json";
 
 async fn succeed(nodes: &str, command: &str) -> String {
@@ -65,10 +66,9 @@ async fn every_command_that_reads_fails_over_from_a_502_a_refused_connection_and
     commit(&mut connect(&world, 1).await, "billing", "orders", 0).await;
     let files = tempfile::tempdir().unwrap();
     let dir = files.path().to_str().unwrap();
-    for (command, file, text) in [
-        ("rules", "rules.yml", "namespace: shop\ngroups: [{name: g, rules: [{alert: Paid, search: paid}]}]"),
-        ("pipeline", "pipeline.toml", "[[stages]]\nkind = 'logql'\nquery = '| json'"),
-    ] {
+    for (command, file, text) in
+        [("rules", "rules.yml", RULES), ("pipeline", "pipeline.toml", "[[stages]]\nkind = 'logql'\nquery = '| json'")]
+    {
         std::fs::write(files.path().join(file), text).unwrap();
         succeed(&node, &format!("{command} apply {dir}/{file}")).await;
     }
@@ -167,6 +167,22 @@ async fn a_node_that_is_in_no_cluster_does_not_answer_for_one() {
         assert!(out.contains(expected), "{command}: {out}");
     }
     succeed(&nodes, &format!("backup run {}/backups", world.dir.path().display())).await;
+    std::fs::write(world.path_of("rules.yml"), RULES).unwrap();
+    succeed(&nodes, &format!("rules test {} --since 5m", world.path_of("rules.yml"))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_node_sends_commands_to_the_address_that_it_listens_on() {
+    let mut world = TestCluster::prepare_single(1);
+    let stranger = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (node, [cluster_file, node_file]) = (world.url(1), ["cluster.toml", "node-1.toml"].map(|it| world.path_of(it)));
+    let (address, read) = (node.trim_start_matches("http://"), |file| std::fs::read_to_string(file).unwrap());
+    std::fs::write(&cluster_file, read(&cluster_file).replace(address, &stranger.local_addr().unwrap().to_string()))
+        .unwrap();
+    std::fs::write(&node_file, format!("http = {address:?}\n{}", read(&node_file))).unwrap();
+    world.start_all().await;
+    assert_eq!(world.member(1, 1).await.unwrap().url, Some(node.clone()));
+    succeed(&node, "config reload --all").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -68,7 +68,7 @@ async fn a_wiped_node_does_not_vote_and_recovers_all_data_when_replaced() {
     node.kill().unwrap();
     fs::rename(&node.data, old_dir_path(&node.data)).unwrap();
     node.start().unwrap();
-    let command = format!("millpond node replace {wiped} --to ");
+    let command = format!("millpond node replace {wiped} --node ");
     wait_until("the wiped node responds", WAIT_TIMEOUT, || world.node_report(3)).await;
     world.wait_for_phase(3, "outside", &["has data directory", &command]).await;
     let ready = world.get(3, "/ready").await;
@@ -202,7 +202,7 @@ async fn a_node_of_another_cluster_is_rejected_with_both_cluster_ids() {
         if who.cluster.is_none() && who.waits.is_some() { Ok(()) } else { Err(format!("{who:?}")) }
     })
     .await;
-    world.wait_for_phase(other, "forming", &[&format!("millpond node add {url} --to ")]).await;
+    world.wait_for_phase(other, "forming", &[&format!("millpond node add {url} --node ")]).await;
     println!("{}", world.run(&["node", "add", &url, "--to", &world.url(1)]).await);
     world.start_node(other).await;
 }

@@ -144,6 +144,7 @@ pub(crate) fn node_argument(text: &str) -> Result<String, String> {
     let valid = |uri: &Uri| uri.host().is_some_and(|host| !host.is_empty()) && !url.contains(['?', '#']);
     match (url.split_once("://"), url.parse::<Uri>()) {
         (Some(("http" | "https", _)), Ok(uri)) if valid(&uri) => Ok(url.clone()),
+        (_, _) if text.contains(',') => Err("give one URL; repeat --node for several".to_owned()),
         (_, _) => Err(format!("`{text}` is not a node URL; use for example http://127.0.0.1:3100")),
     }
 }

@@ -24,7 +24,13 @@ impl AlertsHandle {
         for rule in rules.map_err(GroupError::Invalid)?.into_iter().map(Arc::new) {
             let mut backtest = Backtest::new(&rule, start, end, limits::BACKTEST_ALERTS_LISTED / count)
                 .map_err(GroupError::Invalid)?;
-            let error = self.run_backtest(&rule, &mut backtest).await.err().map(|failure| failure.to_string());
+            let error = match self.run_backtest(&rule, &mut backtest).await {
+                // This says nothing about the rule, and another node may do better.
+                Err(failure @ RuleFailure::Query(QueryError::Unavailable { .. })) => {
+                    return Err(failure.into());
+                }
+                outcome => outcome.err().map(|failure| failure.to_string()),
+            };
             let alert = |(alert, resolved_at): &(Alert, Option<i64>)| BacktestAlert {
                 labels: alert.labels.clone(),
                 active_at: time(alert.active_at),

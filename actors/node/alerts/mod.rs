@@ -117,14 +117,7 @@ impl AlertsHandle {
 
     fn external(&self) -> External {
         let settings = &self.context.config().cluster.alerts;
-        let own = || {
-            let config = self.context.config();
-            // A single node may listen elsewhere than its entry says, as after `serve --http`.
-            let bound = Some(config.node.http)
-                .filter(|http| config.cluster.nodes.len() == 1 && http.ip().is_loopback() && http.port() != 0);
-            let address = bound.map_or_else(|| metadata::http_address(&self.context), |bound| bound.to_string());
-            format!("{}://{address}", metadata::url_scheme(&self.context))
-        };
+        let own = || metadata::own_url(&self.context);
         let url = settings.external_url.as_ref().map_or_else(own, |url| url.trim_end_matches('/').to_owned());
         External { url, labels: settings.external_labels.clone() }
     }

@@ -27,6 +27,7 @@ pub mod service;
 mod settings;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use millpond_core::cluster::{
@@ -280,7 +281,7 @@ impl MetadataSupervisor {
         if alone {
             // The silent peers may already be a cluster, which does not respond to non-members, so also suggest adding this node.
             why.push_str(&format!(
-                "; if these nodes have already formed a cluster, run {}",
+                "; if these nodes have already formed a cluster, run {}, or `node replace` if this one was a member",
                 node_command("add", &own_url(context))
             ));
         }
@@ -420,7 +421,16 @@ impl MetadataSupervisor {
 
 /// Returns this node's HTTP address as `host:port`.
 pub fn http_address(context: &NodeContext) -> String {
-    context.config().cluster.node(context.env.node).map_or_else(String::new, |member| member.http.as_str().to_owned())
+    let config = context.config();
+    let (listed, bound) = (config.cluster.node(context.env.node).map_or("", |it| it.http.as_str()), config.node.http);
+    match listed.parse::<SocketAddr>() {
+        // A single node may listen elsewhere than its entry says, as after `serve --http`, and another process may have that port.
+        Ok(listed) if listed.ip().is_loopback() && config.cluster.nodes.len() == 1 => {
+            SocketAddr::new(if bound.ip().is_unspecified() { listed.ip() } else { bound.ip() }, bound.port())
+                .to_string()
+        }
+        Ok(_) | Err(_) => listed.to_owned(),
+    }
 }
 
 /// Returns the `host:port` at which clients reach each of this node's Kafka listeners, or none until the cluster version allows them.
@@ -455,14 +465,14 @@ fn not_member_message(outside: &UnregisteredNode, url: &str) -> String {
     }
 }
 
-fn own_url(context: &NodeContext) -> String {
+pub(crate) fn own_url(context: &NodeContext) -> String {
     format!("{}://{}", url_scheme(context), http_address(context))
 }
 
 /// Returns the `millpond node` command that applies `action` to the node at `url`.
 fn node_command(action: &str, url: &str) -> String {
     let scheme = url.split(':').next().unwrap_or_default();
-    format!("`millpond node {action} {url} --to {scheme}://ANY-NODE-OF-THE-CLUSTER`")
+    format!("`millpond node {action} {url} --node {scheme}://ANY-NODE-OF-THE-CLUSTER`")
 }
 
 #[cfg(test)]
@@ -475,10 +485,10 @@ mod tests {
     fn the_message_for_a_non_member_includes_the_command_to_join() {
         let new = UnregisteredNode { node: NodeId(4), data_dir: DataDirId(7), cluster: ClusterId(9), recorded: None };
         let message = not_member_message(&new, "http://10.0.0.4:3100");
-        assert!(message.contains("`millpond node add http://10.0.0.4:3100 --to "), "{message}");
+        assert!(message.contains("`millpond node add http://10.0.0.4:3100 --node "), "{message}");
         let wiped =
             not_member_message(&UnregisteredNode { recorded: Some(DataDirId(6)), ..new }, "https://10.0.0.4:3100");
-        assert!(wiped.contains("`millpond node replace https://10.0.0.4:3100 --to https://"), "{wiped}");
+        assert!(wiped.contains("`millpond node replace https://10.0.0.4:3100 --node https://"), "{wiped}");
         assert!(wiped.contains(&DataDirId(6).to_string()), "{wiped}");
     }
 }

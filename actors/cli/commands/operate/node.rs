@@ -284,7 +284,11 @@ fn replacement_outcome(cluster: &ClusterReport, applicant: &JoinCandidate, accep
 fn check_cluster(report: &NodeReport, target: &ClusterReport) -> Result<()> {
     match (&report.cluster, &target.cluster) {
         (Some(ours), Some(theirs)) if ours != theirs => {
-            bail!("node {} belongs to cluster {ours}, not {theirs}: start it with an empty data directory", report.node)
+            bail!(
+                "node {} belongs to cluster {ours}, not {theirs}: start it with an empty data directory, and a cluster file that \
+                 lists the other nodes. Back up its records first if you need them",
+                report.node
+            )
         }
         (_, _) => Ok(()),
     }
