@@ -20,7 +20,7 @@ use object_store::{
 };
 
 use crate::body::Body;
-use crate::cipher::{Damage, MAGIC};
+use crate::encryption::cipher::{Damage, MAGIC};
 use crate::error::{StoreError, StoreErrorKind};
 use crate::http::transfer_time;
 use crate::location::Location;

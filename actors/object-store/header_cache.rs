@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use crate::backend::ObjectVersion;
-use crate::cipher::Encoding;
+use crate::encryption::cipher::Encoding;
 use crate::limits::CACHED_HEADERS_MAX;
 
 #[derive(Clone, Debug)]

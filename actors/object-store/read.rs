@@ -7,7 +7,9 @@ use futures_util::future::try_join;
 
 use crate::backend::Fetched;
 use crate::body::Body;
-use crate::cipher::{CHUNK_BYTES, Damage, Encoding, HEADER_BYTES, ObjectCipher, PLAINTEXT_BYTES_MAX, stored_range};
+use crate::encryption::cipher::{
+    CHUNK_BYTES, Damage, Encoding, HEADER_BYTES, ObjectCipher, PLAINTEXT_BYTES_MAX, stored_range,
+};
 use crate::error::{StoreError, StoreErrorKind};
 use crate::header_cache::CachedHeader;
 use crate::limits;

@@ -10,15 +10,15 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
 use crate::backend::{Backend, ListedObject, blocking};
-use crate::cipher::{MAGIC, encrypt, stored_size};
+use crate::encryption::cipher::{MAGIC, encrypt, stored_size};
+use crate::encryption::key::SecretKey;
+use crate::encryption::key_file::MasterKeyName;
+use crate::encryption::keys::Keys;
+use crate::encryption::ring::{RING_DIR, Ring, Rotation};
 use crate::error::{StoreError, StoreErrorKind};
 use crate::header_cache::HeaderCache;
-use crate::key::SecretKey;
-use crate::key_file::MasterKeyName;
-use crate::keys::Keys;
 use crate::limits;
 use crate::options::StoreOptions;
-use crate::ring::{RING_DIR, Ring, Rotation};
 
 /// An open store. Clones share its connections, keys, header cache and request count.
 ///

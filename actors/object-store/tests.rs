@@ -11,8 +11,8 @@ use tempfile::TempDir;
 
 use crate::StoreErrorKind::{Corrupt, Denied, Key, Missing, Unavailable};
 use crate::body::Body;
-use crate::cipher::{CHUNK_BYTES, Encoding, Encryptor, HEADER_BYTES, MAGIC, ObjectCipher, stored_size};
-use crate::key::SecretKey;
+use crate::encryption::cipher::{CHUNK_BYTES, Encoding, Encryptor, HEADER_BYTES, MAGIC, ObjectCipher, stored_size};
+use crate::encryption::key::SecretKey;
 use crate::{KeyFile, Profile, Store, StoreError, StoreErrorKind, StoreOptions, limits};
 
 const CHUNK: u64 = CHUNK_BYTES as u64;

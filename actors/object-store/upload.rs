@@ -3,7 +3,7 @@
 use object_store::WriteMultipart;
 use tokio::runtime::Handle;
 
-use crate::cipher::Encryptor;
+use crate::encryption::cipher::Encryptor;
 use crate::error::StoreError;
 use crate::limits;
 use crate::store::Store;

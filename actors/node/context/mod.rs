@@ -6,8 +6,7 @@ pub mod messages;
 pub mod preview;
 pub mod progress;
 pub mod registry;
-mod retention;
-pub(crate) mod settled;
+pub(crate) mod retention;
 pub mod state;
 pub mod transfers;
 

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::backup::peer;
 use crate::backup::store::BackupStoreError;
-use crate::context::settled::Recorder;
+use crate::context::retention::settled::Recorder;
 use crate::context::state::LEADER_POLL;
 use crate::deletes::requests::DeleteError;
 use crate::maintenance::StorageHandle;

@@ -1,5 +1,7 @@
 //! Decides by which limits and which time data may be removed now, and describes what will be removed later.
 
+pub(crate) mod settled;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -267,7 +269,7 @@ mod tests {
     use millpond_core::retention::AcceptedRetention;
 
     use super::*;
-    use crate::context::settled::Recorder;
+    use crate::context::retention::settled::Recorder;
     use crate::context::state::NodeAnnouncement;
     use crate::peers::links::tests::formed_cluster;
     use crate::shards::transfer::tests::pair_of;

@@ -1,4 +1,4 @@
-//! What an open store knows about its [key ring](crate::ring), and when it looks again.
+//! What an open store knows about its [key ring](crate::encryption::ring), and when it looks again.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
 use crate::backend::{Backend, blocking};
+use crate::encryption::key::{KeyId, SecretKey};
+use crate::encryption::key_file::{KeyFile, MasterKeyName};
+use crate::encryption::ring::{Ring, Rotation};
 use crate::error::{StoreError, StoreErrorKind};
-use crate::key::{KeyId, SecretKey};
-use crate::key_file::{KeyFile, MasterKeyName};
 use crate::limits;
-use crate::ring::{Ring, Rotation};
 
 #[derive(Debug)]
 pub(crate) struct Keys {

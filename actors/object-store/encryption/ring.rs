@@ -1,7 +1,7 @@
 //! The key ring: a store's data keys, each wrapped by a master key. A store is encrypted if its ring is not empty.
 //!
 //! Each wrapped key is an object `keyring/GENERATION-DATAKEY-NUMBER-MASTERKEY`: the data key's generation and id, then the master key's
-//! number and id. It holds the data key's 32 bytes as an [encrypted object](crate::cipher) under the master key. New objects use the data
+//! number and id. It holds the data key's 32 bytes as an [encrypted object](crate::encryption::cipher) under the master key. New objects use the data
 //! key with the greatest generation and id.
 //!
 //! No lock or conditional write is needed, and no data key is ever lost:
@@ -17,10 +17,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::TryStreamExt;
 
 use crate::backend::Backend;
-use crate::cipher::{Encoding, HEADER_BYTES, ObjectCipher, encrypt};
+use crate::encryption::cipher::{Encoding, HEADER_BYTES, ObjectCipher, encrypt};
+use crate::encryption::key::{KeyId, SecretKey, from_hex};
+use crate::encryption::key_file::{KeyFile, MasterKey, MasterKeyName};
 use crate::error::{StoreError, StoreErrorKind};
-use crate::key::{KeyId, SecretKey, from_hex};
-use crate::key_file::{KeyFile, MasterKey, MasterKeyName};
 use crate::limits;
 
 pub(crate) const RING_DIR: &str = "keyring";

@@ -29,7 +29,7 @@ use aws_lc_rs::{constant_time, digest, hkdf};
 use bytes::Bytes;
 
 use crate::body::Body;
-use crate::key::{KEY_BYTES, KeyId, SecretKey, random};
+use crate::encryption::key::{KEY_BYTES, KeyId, SecretKey, random};
 
 pub(crate) const MAGIC: &[u8; 7] = b"\x89MPENC\n";
 const VERSION: u8 = 1;
@@ -248,7 +248,7 @@ mod tests {
     use std::io::Read as _;
 
     use super::*;
-    use crate::key::{from_hex, to_hex};
+    use crate::encryption::key::{from_hex, to_hex};
 
     /// Case 3 of Project Wycheproof's `c2sp_chunked_encryption_aes_256_gcm_test.json` (Apache-2.0): two chunks, compressed with zlib.
     const VECTOR: &str = "78daecc0312b05010000e0ab33889449c9a0cb22b9ba89943f70a5fc02db1918582c6e757465a0db6eb11ad5a52e1383b2dca26c66a4647b75f5\

@@ -1,7 +1,7 @@
 //! The key file, which lists master keys, newest first.
 //!
 //! Each line has a key's number, a space and 64 hexadecimal digits. Numbers decrease from line to line. Empty lines and lines that start
-//! with `#` are ignored. The numbers give all nodes the same order of keys, on which [rotation](crate::ring) relies.
+//! with `#` are ignored. The numbers give all nodes the same order of keys, on which [rotation](crate::encryption::ring) relies.
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -9,8 +9,8 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
+use crate::encryption::key::{KeyId, SecretKey, from_hex, to_hex};
 use crate::error::StoreError;
-use crate::key::{KeyId, SecretKey, from_hex, to_hex};
 use crate::limits::KEY_FILE_BYTES_MAX;
 
 const PREAMBLE: &str =

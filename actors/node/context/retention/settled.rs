@@ -17,7 +17,7 @@ use millpond_core::rule_record::{RuleRecord, continue_waits, freeing_name, hidin
 use millpond_core::time::nanos;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::NodeContext;
+use crate::context::NodeContext;
 
 /// Starts the name of the schedule's record. It is written last and even without a schedule, so it shows that all are there.
 const SCHEDULE: &str = "schedule-";
