@@ -194,7 +194,7 @@ async fn old_nodes_with_a_majority_change_neither_the_new_cluster_nor_its_stores
 
     let copy = format!("{}/{}", it.tier, it.world.members(1).await.unwrap().cluster.unwrap());
     let refusal = it.world.run_failing(&["store", "adopt", &copy, "--yes", "--node", &it.world.url(2)]).await;
-    assert!(refusal.contains("a copy that a recovery"), "{refusal}");
+    assert!(refusal.contains("an abandoned recovery"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

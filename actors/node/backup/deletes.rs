@@ -158,7 +158,7 @@ async fn partition_needed(
 ) -> Result<(Vec<SavedDelete>, Vec<SavedDelete>), BackupStoreError> {
     let mut backups = BTreeMap::new();
     for cluster in requests.iter().map(|saved| saved.cluster).collect::<BTreeSet<_>>() {
-        backups.insert(cluster, horizons(store, ClusterId(cluster), BTreeSet::new()).await?);
+        backups.insert(cluster, horizons(store, ClusterId(cluster), BTreeSet::new(), None).await?);
     }
     Ok(requests.into_iter().partition(|SavedDelete { cluster, id, version, request, .. }| {
         backups[cluster].values().any(|it| it.may_hold(id, *version, request.created) && !it.inherited.contains(id))
@@ -244,7 +244,7 @@ pub(super) async fn update(
     if saved.is_empty() && catalogue.1.iter().all(|request| request.value.selection().is_none()) {
         return Ok(());
     }
-    let backups = horizons(store, cluster, BTreeSet::new()).await?;
+    let backups = horizons(store, cluster, BTreeSet::new(), None).await?;
     let is_held = |id: &str, version, created| backups.values().any(|backup| backup.may_hold(id, version, created));
     for change in reconcile(cluster, catalogue, &saved, is_held) {
         match change {
@@ -255,15 +255,17 @@ pub(super) async fn update(
     Ok(())
 }
 
-/// Returns what each announced, live and retired backup of a cluster, or of its relatives, knew of its delete requests.
-async fn horizons(
+/// Returns what each announced, live and retired backup of a cluster, or of its relatives, knew of its delete requests. With a `name`,
+/// all clusters of that name count as relatives: one that has started afresh has nothing else in common with its predecessor.
+pub(crate) async fn horizons(
     store: &BackupStore,
     cluster: ClusterId,
     ancestors: BTreeSet<ClusterId>,
+    name: Option<&str>,
 ) -> Result<BTreeMap<String, BackupHorizon>, BackupStoreError> {
     let mut lineage = store.lineage().await?;
     lineage.0.extend(ancestors.into_iter().map(|ancestor| (ancestor, cluster)));
-    let clusters = (cluster, &lineage.relatives(cluster));
+    let clusters = (cluster, &lineage.relatives(cluster), name);
     // The order matters: a backup that moves from one directory to the next is seen in at least one of them.
     let announced = store.announced(0).await?.into_keys();
     let mut backups = read_all(clusters, announced, |id| async move { store.announcement(&id).await }).await?;
@@ -275,7 +277,7 @@ async fn horizons(
 
 /// Reads manifests, and skips those of unrelated clusters. A relative's backup or an unreadable one may hold any record.
 async fn read_all<F: Future<Output = Result<BackupManifest, BackupStoreError>>>(
-    (cluster, relatives): (ClusterId, &BTreeSet<ClusterId>),
+    (cluster, relatives, name): (ClusterId, &BTreeSet<ClusterId>, Option<&str>),
     ids: impl IntoIterator<Item = String>,
     read: impl Fn(String) -> F,
 ) -> Result<BTreeMap<String, BackupHorizon>, BackupStoreError> {
@@ -284,7 +286,7 @@ async fn read_all<F: Future<Output = Result<BackupManifest, BackupStoreError>>>(
         async move {
             match manifest.await {
                 Ok(manifest) if manifest.cluster() == cluster => Ok(Some((id, manifest.horizon()))),
-                Ok(manifest) if relatives.contains(&manifest.cluster()) => {
+                Ok(manifest) if relatives.contains(&manifest.cluster()) || name == Some(&manifest.name) => {
                     let inherited = manifest.history.unwrap_or_default().inherited_deletes;
                     Ok(Some((id, BackupHorizon { inherited, ..BackupHorizon::default() })))
                 }
@@ -349,9 +351,12 @@ pub(super) async fn holders_here(
     let (cluster, (_, known)) = (state.id().ok_or("the cluster has not formed yet")?, requests_of(&state)?);
     // A store that is only readable does not know them.
     let ancestors = ancestors(state.catalogue()).map_err(|error| error.to_string())?;
+    let config = context.config();
     let read = async {
         let store = locations::open(context, url).await?;
-        let backups = horizons(&store, cluster, ancestors).await.map_err(|error| error.to_string())?;
+        let backups = horizons(&store, cluster, ancestors, Some(config.cluster.name.as_str()))
+            .await
+            .map_err(|error| error.to_string())?;
         if backups.is_empty() {
             // It may be an empty mount point.
             let location = BackupLocation::new(url, context.env.node);
@@ -359,7 +364,6 @@ pub(super) async fn holders_here(
         }
         Ok::<_, String>(backups)
     };
-    let config = context.config();
     let read = locations::unless_silent(&config, url, limits::BACKUP_HOLDERS_DEADLINE, read);
     let backups = timeout(limits::STORE_CHECK_MAX, read).await.ok().flatten().ok_or("it did not respond in time")??;
     let holders = |(id, version): &(String, RaftIndex)| {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use millpond_api::backup::{AdoptRequest, LaterDeletes};
-use millpond_core::backup::SavedDelete;
+use millpond_core::backup::{SavedDelete, ancestors};
 use millpond_core::cluster::{ClusterState, NotOwned, Recovery, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
@@ -18,6 +18,7 @@ use serde::Serialize;
 
 use super::StoreChangeError::{Refused, Unavailable};
 use super::{Outcome, hidden_deletes};
+use crate::backup::deletes::horizons;
 use crate::backup::locations::{self, BackupLocation};
 use crate::backup::{peer, rollback};
 use crate::maintenance::StorageHandle;
@@ -117,8 +118,8 @@ pub struct Adoption {
     unread_stores: Vec<String>,
     /// The id of the cluster's newest backup in the store.
     newest_backup: Option<String>,
-    /// Whether the cluster has never used the store, and others have.
-    has_only_foreign_data: bool,
+    /// Whether the store has records of an unrelated cluster, which are not adopted.
+    has_foreign_data: bool,
 }
 
 impl StorageHandle {
@@ -222,8 +223,9 @@ impl StorageHandle {
         }
         self.set_directory(TierDirectory { is_read_only: false, ..directory }).await?;
         let unapplied_deletes = unapplied.iter().map(SavedDelete::summary).collect();
-        let has_only_foreign_data = !is_used && marked_tiers(&*store).await?.iter().any(|it| *it != directory.id);
-        Ok(Adoption { unapplied_deletes, unread_stores, has_only_foreign_data, ..Adoption::default() })
+        let has_foreign_data = ancestors(cluster.catalogue())?.is_empty()
+            && marked_tiers(&*store).await?.iter().any(|it| *it != directory.id);
+        Ok(Adoption { unapplied_deletes, unread_stores, has_foreign_data, ..Adoption::default() })
     }
 
     /// Completes a description's requests from the backup stores, which keep a query for as long as a backup has the records.
@@ -352,7 +354,10 @@ impl StorageHandle {
         let (mut has_backups, mut newest) = (false, None);
         // A directory that is gone has no requests.
         if let (Some(store), Some(id)) = (&store, cluster.id()) {
-            has_backups = !store.backups().await?.is_empty();
+            let backups = store.backups().await?;
+            let related = horizons(store, id, ancestors(cluster.catalogue())?, None).await?;
+            has_backups = !backups.is_empty();
+            adoption.has_foreign_data |= backups.iter().any(|backup| !related.contains_key(backup));
             // Such a refusal advises an adoption.
             let checked = BackupLocation::new(url, self.context.env.node).check(&self.context, store).await;
             is_known |= matches!(checked, Err(OwnershipError::NotOwned { .. }));
@@ -394,7 +399,6 @@ impl StorageHandle {
         let is_empty = if let Some(store) = &store { store.is_unused().await? } else { true };
         check_mounted(is_empty, request)?;
         locations::adopt(&self.context, url, store.as_ref(), has_backups).await?;
-        adoption.has_only_foreign_data |= !is_known && newest.is_none();
         adoption.newest_backup = newest;
         Ok(())
     }

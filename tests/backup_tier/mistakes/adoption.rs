@@ -850,5 +850,5 @@ async fn a_cluster_that_has_started_afresh_says_that_it_does_not_reach_the_recor
         assert!(output.contains("neither reads nor deletes them"), "{output}");
     }
     let status = source.world.run(&["delete", "status", &source.delete_marked().await, "--node", &node]).await;
-    assert!(status.contains("old tier"), "{status}");
+    assert!(status.contains("old tier") && status.contains("still in"), "{status}");
 }

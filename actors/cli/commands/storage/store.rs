@@ -107,7 +107,7 @@ impl ChangeArgs {
     }
 }
 
-const ONLY_FOREIGN_DATA: &str = "the records that are there now belong to another cluster, so this one neither reads nor deletes them; \
+const FOREIGN_DATA: &str = "it also has records of another cluster, and this one neither reads nor deletes them; \
      to get them back, see `millpond store attach --help` for a tier, and `millpond restore --help` for backups";
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
@@ -119,8 +119,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
                 json!({ "url": url.as_str(), "later_deletes": later_deletes, "accept_data_loss": accept_data_loss });
             let adopted = change.send(&danger, "/api/v1/stores/adopt", body).await?;
             say!("this cluster owns {url}")?;
-            if adopted["has_only_foreign_data"] == true {
-                say!("{ONLY_FOREIGN_DATA}")?;
+            if adopted["has_foreign_data"] == true {
+                say!("{FOREIGN_DATA}")?;
             }
             if let Some(id) = adopted["newest_backup"].as_str().map(escaped) {
                 say!("the latest backup is {id}; if a copy made it, back up now, and delete the copy's backups")?;
