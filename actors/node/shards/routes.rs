@@ -46,6 +46,7 @@ pub fn routes(context: NodeContext) -> Routes {
 
 async fn shards(context: NodeContext, _: Request) -> Result<Response, RequestError> {
     formed_cluster(&context)?;
+    context.state.check_placed().map_err(|why| RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why))?;
     let shards: Vec<ShardReport> =
         context.state.shards().statuses().into_iter().map(|status| report(&context, status)).collect();
     Ok(json(StatusCode::OK, &shards))

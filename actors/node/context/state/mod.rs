@@ -267,10 +267,17 @@ impl NodeState {
         if !leaderless.is_empty() {
             return Err(format!("no leader is known yet for {}", leaderless.join(", ")));
         }
+        self.check_placed()?;
         if self.freshness().blocks_readiness() {
             return Err("this node cannot check tokens because it is not up to date with the metadata group".to_owned());
         }
         Ok(())
+    }
+
+    /// Fails until this node has the shard map. After a restart, peers may name the leaders before it has replayed the metadata log.
+    pub(crate) fn check_placed(&self) -> Result<(), &'static str> {
+        let is_placed = !self.cluster().current().shards().shards.is_empty();
+        is_placed.then_some(()).ok_or("this node does not know the placement of the shards yet")
     }
 
     /// Registers the gauges for problems, readiness and clock offset.
@@ -304,6 +311,7 @@ pub(crate) mod tests {
     use millpond_core::cluster::ClusterCommand;
     use millpond_core::consensus::RaftRole;
     use millpond_core::id::ShardId;
+    use millpond_core::placement::plan_initial;
 
     use super::*;
     use crate::context::state::heads::MemoryPressure;
@@ -330,6 +338,11 @@ pub(crate) mod tests {
             node_state
                 .record_announcement(NodeId(peer), &NodeAnnouncement::new(true, 8_000_000_000, (0..4).map(ShardId)));
         }
+        assert_scraped(&registry, &["millpond_ready 0"]);
+        let cluster = tokio::sync::watch::Sender::new(node_state.cluster().current());
+        let map = plan_initial(&[NodeId(1)].into(), 4, 1, &mut cluster.borrow().replica_ids());
+        apply_and_publish(&cluster, &ClusterCommand::PlaceShards { map });
+        node_state.cluster().publish(Arc::clone(&cluster.borrow()));
         assert_scraped(&registry, &["millpond_ready 1", "millpond_clock_offset_seconds 8"]);
     }
 
