@@ -310,7 +310,7 @@ pub(crate) mod tests {
     use millpond_api::replicas::ReplicaStatus;
     use millpond_core::cluster::ClusterCommand;
     use millpond_core::consensus::RaftRole;
-    use millpond_core::id::ShardId;
+    use millpond_core::id::{RaftIndex, ShardId};
     use millpond_core::placement::plan_initial;
 
     use super::*;
@@ -339,10 +339,10 @@ pub(crate) mod tests {
                 .record_announcement(NodeId(peer), &NodeAnnouncement::new(true, 8_000_000_000, (0..4).map(ShardId)));
         }
         assert_scraped(&registry, &["millpond_ready 0"]);
-        let cluster = tokio::sync::watch::Sender::new(node_state.cluster().current());
-        let map = plan_initial(&[NodeId(1)].into(), 4, 1, &mut cluster.borrow().replica_ids());
-        apply_and_publish(&cluster, &ClusterCommand::PlaceShards { map });
-        node_state.cluster().publish(Arc::clone(&cluster.borrow()));
+        let mut cluster = single_node_cluster(NodeId(1));
+        let map = plan_initial(&[NodeId(1)].into(), 4, 1, &mut cluster.replica_ids());
+        cluster.apply(RaftIndex(2), &ClusterCommand::PlaceShards { map }.encode()).unwrap();
+        node_state.cluster().publish(Arc::new(cluster));
         assert_scraped(&registry, &["millpond_ready 1", "millpond_clock_offset_seconds 8"]);
     }
 
