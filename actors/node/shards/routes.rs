@@ -13,7 +13,7 @@ use crate::http::common::response::json;
 use crate::http::common::urls::node_url;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
-use crate::metadata::routes::catalogue::formed_cluster;
+use crate::metadata::routes::catalogue::{formed_cluster, unavailable};
 
 /// One item of the response to `GET /api/v1/shards`.
 #[derive(Debug, Serialize)]
@@ -46,7 +46,7 @@ pub fn routes(context: NodeContext) -> Routes {
 
 async fn shards(context: NodeContext, _: Request) -> Result<Response, RequestError> {
     formed_cluster(&context)?;
-    context.state.check_placed().map_err(|why| RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why))?;
+    context.state.check_placed().map_err(unavailable)?;
     let shards: Vec<ShardReport> =
         context.state.shards().statuses().into_iter().map(|status| report(&context, status)).collect();
     Ok(json(StatusCode::OK, &shards))
