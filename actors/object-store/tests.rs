@@ -261,6 +261,25 @@ async fn a_running_node_without_a_key_notices_that_the_store_became_encrypted() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_write_relies_on_the_listing_of_a_check_unless_the_ring_has_changed() {
+    let fixture = Fixture::new();
+    let store = fixture.encrypted();
+    let requests_after_check = async |name| {
+        tokio::time::advance(limits::KEY_RING_MAX_AGE).await;
+        store.check_keys().await?;
+        let before = store.requests();
+        store.put(name, data(9)).await.map(|()| store.requests() - before)
+    };
+    store.put("first", data(9)).await.unwrap();
+    assert_eq!(requests_after_check("old").await.unwrap(), 1);
+    fixture.encrypted().rotate().await.unwrap();
+    requests_after_check("new").await.unwrap();
+    assert_ne!(fixture.data_key_of("old"), fixture.data_key_of("new"));
+    fs::remove_dir_all(fixture.object("keyring")).unwrap();
+    assert_eq!(kind(requests_after_check("last").await), Key);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_rotation_frees_the_old_master_key_and_reaches_running_nodes() {
     let fixture = Fixture::new();
     fs::copy(fixture.path("key"), fixture.path("stale")).unwrap();

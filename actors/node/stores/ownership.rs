@@ -1,9 +1,11 @@
 //! The check that precedes every change to the tier or a backup store. [`StoreClaim`] decides, and this module does its I/O.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, join};
 use millpond_core::cluster::{
     ClusterCommand, Marker, NotOwned, StoreClaim, SweepFacts, UnaccountedObjects, UndecodableObject, Versioned,
 };
@@ -349,12 +351,23 @@ impl<'a> Ownership<'a> {
 
     /// Like [`Self::check`], and then marks the store, so that the check fails for every earlier copy of this cluster.
     pub async fn claim(&self, store: &dyn ObjectStore) -> Result<(), OwnershipError> {
+        self.claim_if(store, Box::pin(ready(Ok(())))).await
+    }
+
+    /// Like [`Self::claim`], if a further check passes. The checks run at once, because each may wait for a slow listing.
+    pub async fn claim_if(
+        &self,
+        store: &dyn ObjectStore,
+        check: BoxFuture<'_, Result<(), OwnershipError>>,
+    ) -> Result<(), OwnershipError> {
         if !self.is_supported() {
+            check.await?;
             return self.check_before_upgrade(store).await;
         }
         let nonce = || self.context.env.random.next_u64();
         let write = |marker| store.put(self.object(marker), Bytes::from_static(MARKER_TEXT));
-        let (claim, markers) = self.inspect(store).await?;
+        let (checked, inspected) = join(check, self.inspect(store)).await;
+        let (claim, markers) = checked.and(inspected)?;
         let first = || StoreClaim::first(self.context.config().cluster.name.as_str(), nonce());
         let claim = if let Some(claim) = claim { claim } else { self.advance(None, &first()).await? };
         if !markers.contains(&claim.value.marker) {

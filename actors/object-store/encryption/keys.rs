@@ -35,6 +35,12 @@ impl KnownKeys {
     fn recent(&self) -> Option<Option<SecretKey>> {
         self.checked.clone().filter(|(until, _)| Instant::now() < *until).map(|(_, key)| key)
     }
+
+    /// Relies on a listing that `began` then, and whose current data key is `key`.
+    fn remember(&mut self, began: Instant, key: Option<SecretKey>) {
+        let age = limits::KEY_RING_MAX_AGE.max(began.elapsed() * limits::KEY_RING_AGE_PER_LISTING);
+        self.checked = Some((Instant::now() + age, key));
+    }
 }
 
 impl Keys {
@@ -76,12 +82,19 @@ impl Keys {
     }
 
     pub(crate) async fn check(&self) -> Result<Vec<MasterKeyName>, StoreError> {
-        let ring = Ring::list(&self.backend).await?;
+        let (began, ring) = (Instant::now(), Ring::list(&self.backend).await?);
         if ring.current().is_some() {
             let file = self.read_file().await?;
             if let Some(id) = ring.locked_key(&file) {
                 ring.unwrap(&self.backend, &file, id).await?;
             }
+        }
+        // The writes that follow a check need no listing of their own, unless the ring has changed.
+        let mut keys = self.known();
+        if let Some((_, key)) = keys.checked.clone()
+            && key.as_ref().map(SecretKey::id) == ring.current()
+        {
+            keys.remember(began, key);
         }
         Ok(ring.master_keys().into_keys().collect())
     }
@@ -157,8 +170,7 @@ impl Keys {
             }
         });
         let (began, key) = (Instant::now(), key.await?);
-        let age = limits::KEY_RING_MAX_AGE.max(began.elapsed() * limits::KEY_RING_AGE_PER_LISTING);
-        self.known().checked = Some((Instant::now() + age, key.clone()));
+        self.known().remember(began, key.clone());
         Ok(key)
     }
 

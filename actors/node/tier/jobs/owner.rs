@@ -1,5 +1,6 @@
 //! The checks that precede every change to the tier.
 
+use futures_util::future::join;
 use millpond_core::cluster::NotOwned;
 use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
@@ -52,18 +53,29 @@ impl StorageHandle {
             }
             let claims = tier.recorded_url().is_some() && (usage == TierUse::Change || ownership.lacks_marker());
             let store = tier.store().await?;
-            ownership.check_encryption(&*store).await?;
-            ownership.check_key_ring(&*store, self.shard_dirs(directory)).await?;
+            let check_keys = Box::pin(async {
+                ownership.check_encryption(&*store).await?;
+                ownership.check_key_ring(&*store, self.shard_dirs(directory)).await
+            });
             if !claims || usage == TierUse::Decoy {
-                return ownership.check(&*store).await;
+                let (keys, markers) = join(check_keys, ownership.check(&*store)).await;
+                return keys.and(markers);
             }
-            ownership.claim(&*store).await?;
+            ownership.claim_if(&*store, check_keys).await?;
             if ownership.is_supported() {
                 self.progress.lock().first_claim.get_or_insert_with(Instant::now);
             }
             Ok(())
         };
-        tier.unless_silent(limits::TIER_REQUEST_DEADLINE, attempt).await?.map_err(|error| match error {
+        let (began, outcome) = (Instant::now(), tier.unless_silent(limits::TIER_REQUEST_DEADLINE, attempt).await?);
+        if outcome.is_ok() && began.elapsed() >= limits::TIER_OWNER_SLOW {
+            let seconds = began.elapsed().as_secs();
+            tracing::warn!(
+                seconds,
+                "checking the tier's owner was slow, which delays uploads; check the speed of the store's listings"
+            );
+        }
+        outcome.map_err(|error| match error {
             OwnershipError::Store(error) => {
                 tier.note_failure(&error);
                 JobError::Store(error)
