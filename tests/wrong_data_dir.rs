@@ -10,6 +10,7 @@ use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
 use hyper::StatusCode;
 use millpond_api::replicas::ReplicaStatus;
 use millpond_core::id::ReplicaId;
+use millpond_testbed::local::reserve_ports;
 use tokio::time::{Instant, sleep};
 
 /// The exit code for a data directory other than the one that the cluster has on record.
@@ -208,11 +209,17 @@ async fn a_node_of_another_cluster_is_rejected_with_both_cluster_ids() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_node_is_replaced_although_its_cluster_file_lists_no_member() {
+async fn a_wiped_node_is_replaced_although_its_cluster_file_lists_no_member_and_they_have_moved() {
     let mut world = TestCluster::prepare_shards(3, 2, "", "");
     world.start_all().await;
     let (stream, lines) = (r#"{app="a"}"#, ["kept".to_owned()]);
     world.store(1, stream, &lines).await;
+    let (ports, _reserved) = reserve_ports(3).unwrap();
+    for (member, port) in world.members(1).await.unwrap().nodes.iter().zip(ports) {
+        world.cluster.node(member.node.0).kill().unwrap();
+        world.edit_config("cluster.toml", &member.address, &format!("127.0.0.1:{port}"));
+    }
+    world.start_all().await;
     // Node 1 normally opens all of its connections, and node 3 none.
     for wiped in [1, 3] {
         let own = world.use_private_cluster_file(wiped);
@@ -227,6 +234,12 @@ async fn a_wiped_node_is_replaced_although_its_cluster_file_lists_no_member() {
         world.run(&["node", "replace", &world.url(wiped), "--node", &world.url(2)]).await;
         world.wait_for_placement(2, 3, &[1, 2, 3].into()).await;
         world.wait_until_ready(wiped).await;
+        world.cluster.node(wiped).kill().unwrap();
+        world.start_node(wiped).await;
         assert_eq!(world.query(wiped, stream).await, lines);
+        // Of any two nodes, one must know where the other is.
+        fs::copy(world.path_of("cluster.toml"), world.path_of(&own)).unwrap();
+        world.cluster.node(wiped).kill().unwrap();
+        world.start_node(wiped).await;
     }
 }

@@ -246,9 +246,9 @@ impl MetadataSupervisor {
         }
         self.published =
             self.formation.members_to_dial().map(|membership| membership.nodes.clone()).unwrap_or_default();
-        let message = self.published.iter().map(|(node, enrolled)| (*node, enrolled.address.clone()));
-        self.arguments.context.links.set_accepts_unknown(self.formation.cluster().is_none());
-        self.arguments.context.links.set_discovered_peers(message.filter(|(_, address)| !address.is_empty()).collect());
+        let addresses = self.published.iter().map(|(node, enrolled)| (*node, enrolled.address.clone()));
+        let addresses = addresses.filter(|(_, address)| !address.is_empty()).collect();
+        self.arguments.context.links.set_discovered_peers(addresses, self.formation.cluster().is_none());
         self.publish();
     }
 

@@ -253,8 +253,7 @@ impl PeerLinks {
             let link = tree.register(&format!("peer-link-{peer}"), Some(SUPERVISOR));
             PeerHandle::new(peer, address, link)
         };
-        let config = self.shared.config.get().map(|config| Arc::clone(&config.borrow()));
-        let moved = |peer| config.as_ref()?.cluster.peer_address(peer);
+        let moved = |peer| self.configured_address(peer);
         let mut change = PeerSetChange::default();
         peer_set.send_if_modified(|known| {
             change = known.update(*node, &named, cluster, moved, make);
@@ -272,21 +271,17 @@ impl PeerLinks {
         self.shared.config.get_or_init(|| config);
     }
 
-    /// Sets the cluster members learned from peers, replacing the previous list. They are treated like configured peers.
-    pub fn set_discovered_peers(&self, nodes: BTreeMap<NodeId, String>) {
+    /// Sets the cluster members learned from peers, replacing the previous list. They are treated like configured peers. If this node
+    /// `accepts_unknown` ones, they become peers by connecting. The transport still checks their cookies and certificates.
+    pub fn set_discovered_peers(&self, nodes: BTreeMap<NodeId, String>, accepts_unknown: bool) {
+        self.shared.accepts_unknown.store(accepts_unknown, Ordering::Relaxed);
         self.shared.discovered.send_if_modified(|received| {
-            let unknown =
-                received.clone().into_iter().filter(|(_, address)| address.is_empty() && self.accepts_unknown());
+            let unknown = received.clone().into_iter().filter(|(_, address)| address.is_empty() && accepts_unknown);
             let nodes = unknown.chain(nodes).collect();
             let news = *received != nodes;
             *received = nodes;
             news
         });
-    }
-
-    /// Sets whether an unknown node becomes a peer by connecting. The transport still checks its cookie and certificate.
-    pub(crate) fn set_accepts_unknown(&self, accepts: bool) {
-        self.shared.accepts_unknown.store(accepts, Ordering::Relaxed);
     }
 
     fn accepts_unknown(&self) -> bool {
@@ -298,7 +293,11 @@ impl PeerLinks {
         self.is_peer(node) || self.accepts_unknown() && node != self.shared.node
     }
 
-    pub(crate) fn can_dial(&self, node: NodeId) -> bool {
+    pub(crate) fn configured_address(&self, node: NodeId) -> Option<String> {
+        self.shared.config.get()?.borrow().cluster.peer_address(node)
+    }
+
+    pub(crate) fn has_address(&self, node: NodeId) -> bool {
         self.watch(node).is_some_and(|report| !report.borrow().address.is_empty())
     }
 

@@ -176,12 +176,14 @@ mod tests {
         let mut received = links.subscribe_discovered_peers();
         links.set_discovered_peers(
             [(2, "roll:2"), (4, "roll:4"), (1, "roll:1")].map(|(n, at)| (NodeId(n), at.to_owned())).into(),
+            false,
         );
         assert!(received.has_changed().unwrap() && links.update_peers(&ClusterState::default()).any);
         assert_eq!(addresses(&links), ["2 at configured:2", "4 at roll:4"]);
         received.mark_unchanged();
         links.set_discovered_peers(
             [(2, "roll:2"), (4, "roll:4"), (1, "roll:1")].map(|(n, at)| (NodeId(n), at.to_owned())).into(),
+            false,
         );
         assert!(!received.has_changed().unwrap(), "nothing changed");
         let node_state = watch::Sender::new(Arc::new(single_node_cluster(NodeId(1))));

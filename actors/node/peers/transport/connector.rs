@@ -74,6 +74,8 @@ struct DialState {
     trying: bool,
     /// Whether a connection that this node opened to the peer is still in the ractor_cluster handshake.
     handshaking: bool,
+    /// Whether the peer has knocked since the last attempt finished.
+    has_knocked: bool,
     attempts: u32,
     retry_timer: Option<AbortOnDrop>,
 }
@@ -149,7 +151,8 @@ impl ConnectorActor {
     /// Handles a peer's request to be dialled. Ignores it during a handshake, because a process that resumes from a pause finds many such
     /// requests queued.
     fn dial_requested(&mut self, myself: &SelfRef<ConnectorMessage>, node: NodeId) {
-        if self.peers.get(&node).is_some_and(|peer| !peer.handshaking) {
+        if let Some(peer) = self.peers.get_mut(&node).filter(|peer| !peer.handshaking) {
+            peer.has_knocked = !peer.connected;
             self.attempt(myself, node);
         }
     }
@@ -177,6 +180,9 @@ impl ConnectorActor {
     ) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         peer.trying = false;
+        if std::mem::take(&mut peer.has_knocked) || outcome.is_ok() {
+            self.shared.set_moved(node, outcome.is_err());
+        }
         if peer.connected {
             return;
         }
@@ -220,7 +226,7 @@ impl ConnectorActor {
 }
 
 /// Connects to a peer and identifies this node. Returns the connection if this node has the lower ID. Otherwise the connection only asks
-/// the peer to dial back, and this returns `None`, unless the peer is a member that has lost this node's address with its data directory.
+/// the peer to dial back, and this returns `None`, unless the peer is a member that does not know this node's address.
 async fn dial(
     shared: &TransportShared,
     peer: NodeId,
@@ -417,7 +423,7 @@ fn validate_preamble(
     preamble: ConnectionPreamble,
 ) -> Result<ConnectionPreamble, ConnectionRejectReason> {
     let config = &shared.config;
-    let (lower, can_dial) = (preamble.from < config.node, shared.links.can_dial(preamble.from));
+    let (lower, can_dial) = (preamble.from < config.node, shared.can_dial(preamble.from));
     let is_session = preamble.purpose == ConnectionPurpose::Session;
     if preamble.cluster != cluster_name_hash(&config.cluster) {
         Err(ConnectionRejectReason::WrongCluster)

@@ -7,7 +7,8 @@
 //! - `sessions` replaces ractor_cluster's node server. It accepts only known peers, keeps the newest session of each, and stops sessions
 //!   whose handshake times out.
 //! - `connector` listens and dials. The node with the lower ID opens the session. The other node can only "knock": it connects briefly to
-//!   request an immediate dial. Each connection starts with a preamble that identifies the node and its cluster.
+//!   request an immediate dial, unless the first does not know its address. Each connection starts with a preamble that identifies the
+//!   node and its cluster.
 //! - If a process connects with the ID of an already connected node, it waits. It is rejected as a duplicate if the existing process
 //!   responds to a heartbeat, and accepted if the existing connection is lost.
 //! - A connection is closed if a read or write stalls for too long ([`stream`]), if the link suspects the peer, or if the peer is removed.
@@ -30,7 +31,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -86,6 +87,8 @@ struct TransportShared {
     config: TransportConfig,
     links: PeerLinks,
     routes: RwLock<BTreeMap<NodeId, PeerRoute>>,
+    /// The peers that have knocked, but did not respond at their last known address.
+    moved: RwLock<BTreeSet<NodeId>>,
     sessions: RwLock<Option<ActorRef<NodeServerMessage>>>,
     /// The next session number. It identifies a session's remote actors, so it must stay unique across restarts of `sessions`.
     session_number: AtomicU64,
@@ -102,6 +105,19 @@ impl TransportShared {
             Some(route) => drop(routes.insert(peer, route)),
             None => drop(routes.remove(&peer)),
         }
+    }
+
+    /// Returns false if a peer must open the session, whatever its ID. An address in the cluster file is never given up, so that a clone
+    /// on another host cannot take that peer's place.
+    fn can_dial(&self, peer: NodeId) -> bool {
+        let has_moved = self.moved.read().unwrap_or_else(PoisonError::into_inner).contains(&peer);
+        self.links.has_address(peer) && (!has_moved || self.links.configured_address(peer).is_some())
+    }
+
+    fn set_moved(&self, peer: NodeId, has_moved: bool) {
+        let mut moved = self.moved.write().unwrap_or_else(PoisonError::into_inner);
+        moved.remove(&peer);
+        moved.extend(has_moved.then_some(peer));
     }
 
     fn sessions(&self) -> Option<ActorRef<NodeServerMessage>> {
@@ -149,6 +165,7 @@ impl Transport {
             config,
             links: links.clone(),
             routes: RwLock::default(),
+            moved: RwLock::default(),
             sessions: RwLock::default(),
             session_number: AtomicU64::new(1),
         };
