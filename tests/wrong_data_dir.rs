@@ -243,3 +243,24 @@ async fn a_wiped_node_is_replaced_although_its_cluster_file_lists_no_member_and_
         world.start_node(wiped).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn doctor_names_a_wiped_node_that_has_started_a_cluster_of_its_own() {
+    let mut world = TestCluster::prepare_shards(3, 2, "", "");
+    world.start_all().await;
+    let file = world.path_of(&world.use_private_cluster_file(1));
+    let mut settings: toml::Table = fs::read_to_string(&file).unwrap().parse().unwrap();
+    settings["nodes"].as_array_mut().unwrap().truncate(1);
+    settings.insert("replication".to_owned(), 1.into());
+    fs::write(&file, toml::to_string(&settings).unwrap()).unwrap();
+    let node = world.cluster.node(1);
+    node.kill().unwrap();
+    fs::remove_dir_all(&node.data).unwrap();
+    world.start_node(1).await;
+    let stray = world.node_report(1).await.unwrap().cluster.unwrap();
+    for urls in [world.url(2), [1, 2, 3].map(|id| world.url(id)).join(",")] {
+        let output = world.command(&["doctor", "--node", &urls]).await;
+        let findings = String::from_utf8_lossy(&output.stdout);
+        assert!(findings.contains(&format!("it belongs to cluster {stray}")), "{findings}");
+    }
+}

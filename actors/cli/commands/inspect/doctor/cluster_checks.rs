@@ -22,7 +22,12 @@ pub(super) fn check(seen: &Observations) -> Vec<Finding> {
         findings.into_iter().flatten().chain(health::check(seen, member.node)).map(|finding| finding.on(member.node))
     });
     let of_cluster = [replication(seen), redundancy(seen), upgrade(seen), backups(seen)];
-    of_members.chain(of_cluster.into_iter().flatten().map(Finding::needs_majority)).chain(settings(seen)).collect()
+    let strangers = seen.responding().filter_map(|(id, node)| Some(other_cluster(seen, node)?.on(id)));
+    strangers
+        .chain(of_members)
+        .chain(of_cluster.into_iter().flatten().map(Finding::needs_majority))
+        .chain(settings(seen))
+        .collect()
 }
 
 fn reachability(seen: &Observations, member: &MemberReport) -> Option<Finding> {
@@ -34,7 +39,8 @@ fn reachability(seen: &Observations, member: &MemberReport) -> Option<Finding> {
     let is_one_link = health::has(seen, member.node, ProblemCause::LinkBroken);
     let section = if is_one_link { "OPERATIONS.md#sick-node" } else { "OPERATIONS.md#node-certificate-errors" };
     match seen.nodes.get(&member.node) {
-        // `membership` names the cause.
+        // `membership` or `other_cluster` names the cause.
+        Some(Ok(node)) if other_cluster(seen, node).is_some() => None,
         _ if member.new_store.is_some() => None,
         Some(Ok(_)) if cut_off.is_empty() => None,
         Some(Ok(_)) => Some(
@@ -70,6 +76,17 @@ fn reachability(seen: &Observations, member: &MemberReport) -> Option<Finding> {
             ))
         }
     }
+}
+
+fn other_cluster(seen: &Observations, node: &NodeObservations) -> Option<Finding> {
+    let (its, ours) =
+        node.view.cluster.as_ref().zip(seen.cluster.cluster.as_ref()).filter(|(its, ours)| its != ours)?;
+    let problem = format!("it belongs to cluster {its}, and shares no records with cluster {ours}");
+    Some(Check::Membership.error(problem).fix(
+        "Stop sending to the node that started a new cluster, and back it up. Then readmit it with an empty data directory and a \
+         cluster file that lists the other nodes.",
+        "OPERATIONS.md#lost-data-directory",
+    ))
 }
 
 fn membership(seen: &Observations, member: &MemberReport) -> Option<Finding> {

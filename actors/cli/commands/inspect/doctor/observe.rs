@@ -1,5 +1,6 @@
 //! Collects what `millpond doctor` checks, from the HTTP API of every node.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use crate::commands::{NodesArgs, REQUEST_TIMEOUT, describe_no_response, format_e
 /// What the nodes report, at about one moment.
 #[derive(Debug)]
 pub(super) struct Observations {
-    /// The cluster as one node sees it. That node is ready, if any is.
+    /// The cluster as one node sees it. That node is ready, if any is, and belongs to the same cluster as most others.
     pub(super) cluster: ClusterReport,
     /// Each node's reports, or the reason why it gave none.
     pub(super) nodes: BTreeMap<NodeId, Result<NodeObservations, String>>,
@@ -99,8 +100,9 @@ pub(super) async fn observe(args: &NodesArgs) -> Result<Observations> {
     let results = join_all(members.iter().map(|member| of_member(member))).await;
     let results = results.into_iter().map(|result| result.map_err(|error| format_error_chain(&error)));
     let mut nodes: BTreeMap<_, _> = members.iter().map(|member| member.node).zip(results).collect();
-    // A node may be reachable only at a given URL, such as a forwarded port. One that is in no cluster lists no members.
-    if !nodes.contains_key(&first_view.seen_from) || nodes.values().any(Result::is_err) {
+    // A node may be reachable only at a given URL, such as a forwarded port. One that is in no cluster lists no members, and one
+    // that has started its own lists only itself.
+    if !nodes.contains_key(&first_view.seen_from) || given.len() > nodes.len() || nodes.values().any(Result::is_err) {
         for node in join_all(given.iter().map(|url| observe_node(&client, url))).await.into_iter().flatten() {
             if nodes.get(&node.status.node).is_none_or(Result::is_err) {
                 nodes.insert(node.status.node, Ok(node));
@@ -108,7 +110,9 @@ pub(super) async fn observe(args: &NodesArgs) -> Result<Observations> {
         }
     }
     ensure!(nodes.values().any(Result::is_ok), "node {} stopped responding during the check", first_view.seen_from);
-    let ready = nodes.values().flatten().find(|node| node.status.ready);
+    let responding = || nodes.values().flatten();
+    let cluster_size = |node: &NodeObservations| responding().filter(|it| it.view.cluster == node.view.cluster).count();
+    let ready = responding().filter(|node| node.status.ready).min_by_key(|node| Reverse(cluster_size(node)));
     let cluster = ready.map_or_else(|| first_view.clone(), |node| node.view.clone());
     Ok(Observations { cluster, nodes, now: now() / 1_000_000_000 })
 }
