@@ -201,6 +201,8 @@ impl StorageHandle {
             }
             other.iter().try_for_each(|other| check_cancelled(cluster, &attached, &other.deletes, request))?;
         }
+        let has_foreign_data = ancestors(cluster.catalogue())?.is_empty()
+            && marked_tiers(&*store).await?.iter().any(|it| *it != directory.id);
         let mut unapplied = Vec::new();
         if let Some(other) = other {
             let saved = [other.deletes, doubtful].concat();
@@ -223,8 +225,6 @@ impl StorageHandle {
         }
         self.set_directory(TierDirectory { is_read_only: false, ..directory }).await?;
         let unapplied_deletes = unapplied.iter().map(SavedDelete::summary).collect();
-        let has_foreign_data = ancestors(cluster.catalogue())?.is_empty()
-            && marked_tiers(&*store).await?.iter().any(|it| *it != directory.id);
         Ok(Adoption { unapplied_deletes, unread_stores, has_foreign_data, ..Adoption::default() })
     }
 
