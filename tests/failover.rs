@@ -173,16 +173,19 @@ async fn a_node_that_is_in_no_cluster_does_not_answer_for_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_node_sends_commands_to_the_address_that_it_listens_on() {
-    let mut world = TestCluster::prepare_single(1);
-    let stranger = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let (node, [cluster_file, node_file]) = (world.url(1), ["cluster.toml", "node-1.toml"].map(|it| world.path_of(it)));
-    let (address, read) = (node.trim_start_matches("http://"), |file| std::fs::read_to_string(file).unwrap());
-    std::fs::write(&cluster_file, read(&cluster_file).replace(address, &stranger.local_addr().unwrap().to_string()))
-        .unwrap();
-    std::fs::write(&node_file, format!("http = {address:?}\n{}", read(&node_file))).unwrap();
-    world.start_all().await;
-    assert_eq!(world.member(1, 1).await.unwrap().url, Some(node.clone()));
-    succeed(&node, "config reload --all").await;
+    for host in ["127.0.0.1", "localhost"] {
+        let mut world = TestCluster::prepare_single(1);
+        let stranger = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (node, [cluster_file, node_file]) =
+            (world.url(1), ["cluster.toml", "node-1.toml"].map(|it| world.path_of(it)));
+        let (address, read) = (node.trim_start_matches("http://"), |file| std::fs::read_to_string(file).unwrap());
+        let listed = format!("{host}:{}", stranger.local_addr().unwrap().port());
+        std::fs::write(&cluster_file, read(&cluster_file).replace(address, &listed)).unwrap();
+        std::fs::write(&node_file, format!("http = {address:?}\n{}", read(&node_file))).unwrap();
+        world.start_all().await;
+        assert_eq!(world.member(1, 1).await.unwrap().url, Some(node.replace("127.0.0.1", host)));
+        succeed(&node, "config reload --all").await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -423,14 +423,15 @@ impl MetadataSupervisor {
 pub fn http_address(context: &NodeContext) -> String {
     let config = context.config();
     let (listed, bound) = (config.cluster.node(context.env.node).map_or("", |it| it.http.as_str()), config.node.http);
-    match listed.parse::<SocketAddr>() {
-        // A single node may listen elsewhere than its entry says, as after `serve --http`, and another process may have that port.
-        Ok(listed) if listed.ip().is_loopback() && config.cluster.nodes.len() == 1 => {
-            SocketAddr::new(if bound.ip().is_unspecified() { listed.ip() } else { bound.ip() }, bound.port())
-                .to_string()
-        }
-        Ok(_) | Err(_) => listed.to_owned(),
+    let host = listed.rsplit_once(':').map_or(listed, |(host, _)| host);
+    let is_loopback = host == "localhost" || listed.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback());
+    if !is_loopback || config.cluster.nodes.len() > 1 {
+        return listed.to_owned();
     }
+    // A single node may listen elsewhere than its entry says, as after `serve --http`, and another process may have that port. The name
+    // stays if it can, because a certificate may need it.
+    let keeps_host = bound.ip().is_unspecified() || host == "localhost" && bound.ip().is_loopback();
+    if keeps_host { format!("{host}:{}", bound.port()) } else { bound.to_string() }
 }
 
 /// Returns the `host:port` at which clients reach each of this node's Kafka listeners, or none until the cluster version allows them.
