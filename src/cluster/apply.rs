@@ -116,7 +116,7 @@ impl ClusterState {
     fn place_shards(&mut self, map: ShardMap) -> CommandResult {
         self.require_formed()?;
         let (ours, theirs) = (self.shards.epoch, map.epoch);
-        if !self.shards.shards.is_empty() {
+        if self.is_placed() {
             return Err(ClusterCommandError::AlreadyPlaced { epoch: ours });
         }
         if ours.0.checked_add(1) != Some(theirs.0) {
@@ -414,7 +414,7 @@ impl ClusterState {
 
     pub(super) fn require_placed(&self) -> Result<(), ClusterCommandError> {
         self.require_formed()?;
-        if self.shards.shards.is_empty() { Err(ClusterCommandError::NotPlaced) } else { Ok(()) }
+        if self.is_placed() { Ok(()) } else { Err(ClusterCommandError::NotPlaced) }
     }
 
     /// Returns a member, or an error if it is unknown or removed.

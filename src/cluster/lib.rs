@@ -187,6 +187,11 @@ impl ClusterState {
         &self.shards
     }
 
+    /// Returns true once the initial shards have been assigned to nodes.
+    pub fn is_placed(&self) -> bool {
+        !self.shards.shards.is_empty()
+    }
+
     /// Returns the replication factor, or 0 before the first placement.
     pub fn replication_factor(&self) -> u32 {
         self.copies

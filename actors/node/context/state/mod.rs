@@ -276,7 +276,7 @@ impl NodeState {
 
     /// Fails until this node has the shard map. After a restart, peers may name the leaders before it has replayed the metadata log.
     pub(crate) fn check_placed(&self) -> Result<(), &'static str> {
-        let is_placed = !self.cluster().current().shards().shards.is_empty();
+        let is_placed = self.cluster().current().is_placed();
         is_placed.then_some(()).ok_or("this node does not know the placement of the shards yet")
     }
 

@@ -142,7 +142,7 @@ impl ReplicaPlacer {
             self.unreachable_since.clear();
             return;
         }
-        if cluster.shards().shards.is_empty() {
+        if !cluster.is_placed() {
             propose_and_forget(&self.context, initial_placement_command(&self.context, &cluster));
             return;
         }
