@@ -15,7 +15,6 @@ pub mod locations;
 pub mod metrics;
 pub mod peer;
 mod previous;
-pub(crate) mod rollback;
 pub mod routes;
 mod run;
 pub(crate) mod saver;

@@ -35,6 +35,7 @@ use crate::metadata::catalogue::{change_catalogue, record_settings, settle_rules
 use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
 use crate::metadata::routes::cluster::forward_command;
 use crate::status::remote::lagging_nodes;
+use crate::stores::backup_claims;
 use crate::tier::{FormerTier, directory_url};
 
 pub fn routes(context: NodeContext, kafka: KafkaHandle) -> Routes {
@@ -113,7 +114,7 @@ async fn inherit(
     let stores = history.backup_stores.into_iter().chain(origin.later_stores.clone()).chain([origin.store.clone()]);
     for store in stores.collect::<BTreeSet<_>>() {
         let store = BackupStoreUrl::try_from(store).map_err(RequestError::bad_request)?;
-        locations::expect_backup(context, &store, backup, store.is(&origin.store)).await.map_err(unavailable)?;
+        backup_claims::expect_backup(context, &store, backup, store.is(&origin.store)).await.map_err(unavailable)?;
         commands.extend(locations::record_origin(context, cluster, store).map_err(unavailable)?);
     }
     commands.push(RepeatedOffsets(None).store(catalogue));

@@ -15,11 +15,12 @@ use millpond_core::id::{NodeId, ShardId, Term};
 use millpond_core::limits;
 use millpond_core::storage::tier::{TierAudit, audit};
 
-use super::locations::{self, BackupLocation};
-use super::peer;
-use super::store::{BackupStore, BackupStoreError};
+use crate::backup::locations::{self, BackupLocation};
+use crate::backup::peer;
+use crate::backup::store::{BackupStore, BackupStoreError};
 use crate::context::NodeContext;
 use crate::metadata::catalogue::CatalogueError;
+use crate::stores::backup_claims;
 use crate::stores::ownership::{Ownership, OwnershipError, UpgradeStage, check_adopted, sweep_facts};
 
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +51,7 @@ pub(crate) async fn check(context: &NodeContext, needs_proof: bool, wait: Durati
     let is_upgraded = Ownership::of_tier(context).is_supported();
     let needs_proof = needs_proof && is_upgraded;
     check_adopted(context)?;
-    locations::check_name(context, |_| true).await?;
+    backup_claims::check_name(context, |_| true).await?;
     let mut checks: Vec<BoxFuture<'_, Outcome>> = Vec::new();
     if let Some(url) = context.tier.recorded_url() {
         let check = async {
@@ -174,7 +175,7 @@ async fn ask_writer(context: &NodeContext, node: NodeId, url: String, needs_proo
 }
 
 /// Checks a backup store as this node sees it.
-pub(super) async fn check_backups(context: &NodeContext, url: BackupStoreUrl, needs_proof: bool) -> Outcome {
+pub(crate) async fn check_backups(context: &NodeContext, url: BackupStoreUrl, needs_proof: bool) -> Outcome {
     let ownership = BackupLocation::new(&url, context.env.node).ownership(context);
     let check = async {
         let store = locations::open_store(context, url.clone(), false).await?;
