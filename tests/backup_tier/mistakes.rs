@@ -1,8 +1,13 @@
 //! Operators' mistakes with stores: copies of a cluster, rollbacks, missing mounts, and the wrong backup.
 
 mod adoption;
+mod attachment;
 mod keys;
+mod mounts;
+mod moves;
+mod repairs;
 mod restores;
+mod rollbacks;
 
 use std::time::Duration;
 
@@ -33,6 +38,16 @@ fn lose(data: &Path, settings: String) -> String {
 
 fn is_done(request: &DeleteReport) -> bool {
     request.stage == DeleteStageReport::Done
+}
+
+async fn fail_to_adopt_tier(source: &Source) {
+    let markers = files(&source.path("tier/owners"), "")[0].parent().unwrap().to_owned();
+    // No marker can be written through a dangling link.
+    fs::rename(&markers, source.path("markers")).unwrap();
+    std::os::unix::fs::symlink(source.path("nowhere"), &markers).unwrap();
+    source.assert_refused(&["adopt", &url(&source.path("tier"))], "cannot write").await;
+    fs::remove_file(&markers).unwrap();
+    fs::rename(source.path("markers"), markers).unwrap();
 }
 
 impl Source {
@@ -120,102 +135,12 @@ async fn a_delete_in_a_copy_with_another_name_reaches_neither_store_and_finishes
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stores_move_only_to_complete_copies_and_deletes_follow_them() {
-    let mut source = Source::start(1, "0s").await;
-    let (original, _) = (records_of(&source.world, "api").await, source.back_up(1, "old-backups").await);
-    let [tier, new, old_backups, backups] =
-        ["tier", "new-tier", "old-backups", "backups"].map(|name| url(&source.path(name)));
-    copy_dir(&source.path("old-backups"), &source.path("backups"));
-    let (id, _) = source.back_up(1, "old-backups").await;
-    source.assert_refused(&["move", &old_backups, &backups], "lacks the latest changes").await;
-    copy_dir(&source.path("old-backups"), &source.path("backups"));
-    std::os::unix::fs::symlink(source.path("old-backups"), source.path("alias")).unwrap();
-    source.assert_refused(&["move", &old_backups, &url(&source.path("alias"))], "the same store").await;
-    let mut link = std::process::Command::new("cp");
-    assert!(link.arg("-rs").args([source.path("old-backups"), source.path("links")]).status().unwrap().success());
-    source.assert_refused(&["move", &old_backups, &url(&source.path("links"))], "the same store").await;
-    source.assert_refused(&["move", &old_backups, &format!("{old_backups}/new")], "inside the original").await;
-    // A backup that was made to the copy does not count as an object that the original has removed.
-    source.back_up(1, "backups").await;
-    source.change_store(&["move", &old_backups, &backups]).await.unwrap();
-
-    source.restart(|_, settings| settings.replace(&tier, &new)).await;
-    std::os::unix::fs::symlink(source.path("tier"), source.path("new-tier")).unwrap();
-    source.assert_refused(&["move", &tier, &new], "the same store").await;
-    fs::remove_file(source.path("new-tier")).unwrap();
-    let own = files(&source.path("tier"), ".blocks")[0].ancestors().nth(3).unwrap().to_owned();
-    let link = source.path("new-tier").join(own.file_name().unwrap());
-    fs::create_dir(source.path("new-tier")).unwrap();
-    copy_dir(&source.path("tier/owners"), &source.path("new-tier/owners"));
-    std::os::unix::fs::symlink(own, &link).unwrap();
-    source.assert_refused(&["move", &tier, &new], "the same store").await;
-    fs::remove_file(link).unwrap();
-    copy_dir(&source.path("tier"), &source.path("new-tier"));
-    fs::remove_file(files(&source.path("new-tier"), ".blocks").remove(0)).unwrap();
-    source.assert_refused(&["move", &tier, &new], "lacks 1 of the tier's objects").await;
-    copy_dir(&source.path("tier"), &source.path("new-tier"));
-    fs::write(files(&source.path("new-tier"), ".blocks").remove(0), "cut short").unwrap();
-    source.assert_refused(&["move", &tier, &new], "copy everything again").await;
-    copy_dir(&source.path("tier"), &source.path("new-tier"));
-    let stale = files(&source.path("new-tier"), ".blocks")[0].parent().unwrap().with_file_name("erased");
-    copy_dir(files(&source.path("tier"), ".blocks")[0].parent().unwrap(), &stale);
-    source.assert_refused(&["move", &tier, &new], "the original no longer has").await;
-    fs::remove_dir_all(stale).unwrap();
-    source.change_store(&["move", &tier, &new]).await.unwrap();
-    let before = contents(&source.path("tier"));
-
-    let request = source.delete_marked().await;
-    let status = source.world.run(&["delete", "status", &request, "--wait", "--node", &source.world.url(1)]).await;
-    let former = status.split([' ', ';']).find(|word| word.starts_with(&tier)).unwrap();
-    source.assert_refused(&["adopt", former], "remove it yourself").await;
-    assert!(contents(&source.path("tier")) == before && containing(&source.path("new-tier"), MARKER).is_empty());
-    fs::remove_dir_all(source.path("tier")).unwrap();
-    assert_eq!(records_of(&source.world, "api").await, unmarked(&original));
-    assert_eq!(source.restore(&id).await.0, unmarked(&original));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_rollback_a_delete_reaches_the_backups_of_the_lost_period() {
-    let mut source = Source::start(1, "1h").await;
-    source.back_up(1, "backups").await;
-    source.restart(keep_copy).await;
-    source.store(0).await;
-    let (node, kept) = (source.world.url(1), unmarked(&records_of(&source.world, "api").await));
-    // These raise the version of the requests above any that the older directory reaches.
-    for _ in 0..16 {
-        source.world.run(&["delete", "cancel", &source.delete_marked().await, "--node", &node]).await;
-    }
-    let (lost, _) = source.back_up(1, "backups").await;
-    source.restart(roll_back).await;
-    source.change_store(&["adopt", &url(&source.path("backups"))]).await.unwrap();
-    let request = source.delete_marked().await;
-    source.wait_for_saved_requests(1).await;
-    assert!(source.world.run(&["delete", "status", &request, "--node", &node]).await.contains(&lost));
-    assert_eq!(source.restore(&lost).await.0, kept);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tier_names_a_backup_store_once_its_first_backup_has_ended() {
     let mut source = Source::start(1, "1h").await;
     source.wait_until_attachable("40 records").await;
     source.back_up(1, "backups").await;
     source.world.cluster.node(1).kill().unwrap();
     source.wait_until_attachable(&format!("these backup stores: {}", url(&source.path("backups")))).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_that_an_attached_cluster_cancels_no_longer_applies_to_the_old_backups() {
-    let mut source = Source::start(1, "1h").await;
-    let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
-    let request = source.delete_marked().await;
-    source.wait_for_saved_requests(1).await;
-    source.wait_until_attachable(&request).await;
-    source.wait_until_attachable("40 records").await;
-    source.lose_and_attach().await;
-    source.change_store(&["adopt", &url(&source.path("tier"))]).await.unwrap();
-    source.world.run(&["delete", "cancel", &request, "--node", &source.world.url(1)]).await;
-    source.wait_for_saved_requests(0).await;
-    assert_eq!(source.restore(&id).await.0, original);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -239,47 +164,6 @@ async fn a_restored_cluster_knows_the_stores_and_the_ancestors_of_its_source() {
     source.restart(|_, settings| settings.replacen("name = \"", "name = \"staging-", 1)).await;
     let refused = source.refused_backup().await;
     assert!(refused.contains("it belongs to the cluster"), "{refused}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delete_names_the_former_tier_that_a_move_has_copied() {
-    let mut source = Source::start(1, "1h").await;
-    source.back_up(1, "backups").await;
-    source.restart(lose).await;
-    let (old, node) = (files(&source.path("tier"), ".blocks").remove(0), source.world.url(1));
-    let [tier, moved, backups] = ["tier", "moved", "backups"].map(|name| url(&source.path(name)));
-    run_ok(&["restore", "--from", &backups, "--to", &node], &[]).await;
-    let tiered = files(&source.path("tier"), ".blocks").len();
-    source.restart(|_, settings| settings.replace("after = \"1d\"", "after = \"1s\"")).await;
-    // A node that has not sealed its records yet has no local segments either.
-    source.wait_for_local_segments(|_| files(&source.path("tier"), ".blocks").len() > tiered).await;
-    source.wait_for_local_segments(<[String]>::is_empty).await;
-    source.restart(|_, settings| settings.replace(&tier, &moved)).await;
-    copy_dir(&source.path("tier"), &source.path("moved"));
-    source.change_store(&["move", &tier, &moved]).await.unwrap();
-    let status = source.world.run(&["delete", "status", &source.delete_marked().await, "--node", &node]).await;
-    assert!(status.contains(&url(old.ancestors().nth(3).unwrap()).replace(&tier, &moved)), "{status}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tier_that_is_attached_on_a_host_whose_clock_is_ahead_keeps_its_records() {
-    let mut source = Source::start(1, "1h").await;
-    source.restart(|_, settings| settings + "\n[retention]\nage = '30d'\n").await;
-    source.world.run(&["store", "expire", "-y", "--node", &source.world.url(1)]).await;
-    source.wait_until_attachable("40 records").await;
-    // A dry run gets this far only once the tier describes the new retention.
-    source.wait_until_attachable("nothing was attached").await;
-    source.world.shift_clock(1, 60 * 24 * 3_600);
-    source.lose_and_attach().await;
-    wait_until("retention waits", WAIT_TIMEOUT, async || {
-        let doctor = source.world.command(&["doctor", "--node", &source.world.url(1)]).await;
-        let text = String::from_utf8(doctor.stdout).unwrap();
-        if text.contains("the cluster's time jumped") { Ok(()) } else { Err(text) }
-    })
-    .await;
-    source.world.shift_clock(1, 0);
-    source.restart(|_, settings| settings).await;
-    assert_eq!(records_of(&source.world, "api").await.len(), 40);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -342,46 +226,6 @@ async fn a_restore_beside_senders_only_reads_its_store_keeps_partitions_and_skip
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delete_waits_for_an_unmounted_backup_store_and_removes_a_killed_upload() {
-    let source = Source::start(1, "0s").await;
-    let (kept, (id, _)) = (unmarked(&records_of(&source.world, "api").await), source.back_up(1, "backups").await);
-    let segment = files(&source.path("tier"), ".blocks").remove(0);
-    let unfinished = segment.with_extension("blocks#1");
-    fs::copy(&segment, &unfinished).unwrap();
-    let (mount, share) = (source.path("backups"), source.path("share"));
-    fs::rename(&mount, &share).unwrap();
-    fs::create_dir(&mount).unwrap();
-    assert!(source.refused_backup().await.contains("Mount the right one"));
-    source.delete_marked().await;
-    let waits = |request: &DeleteReport| matches!(&request.waiting[..], [why] if why.contains("Mount the right one"));
-    let request = source.wait_for_request("only the store delays the request", waits).await;
-    assert_eq!(request.backups, None, "an empty mount point must not pass for a store without backups");
-    let doctor = source.world.command(&["doctor", "--node", &source.world.url(1)]).await;
-    assert!(String::from_utf8_lossy(&doctor.stdout).contains("the latest attempt failed"), "{doctor:?}");
-    // This fails unless the mount point is still empty.
-    fs::rename(&share, &mount).unwrap();
-    source.wait_for_request("the request is done", is_done).await;
-    assert_eq!(source.restore(&id).await.0, kept);
-    assert!(!unfinished.exists());
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_object_is_replaced_after_a_verification_or_by_a_full_backup() {
-    let source = Source::start(1, "1h").await;
-    source.back_up(1, "backups").await;
-    let (backups, segment) = (url(&source.path("backups")), files(&source.path("backups/segments"), "").remove(0));
-    let verify = ["backup", "verify", &backups];
-    flip_a_bit(&segment);
-    run_failing(&verify, &[]).await;
-    assert_eq!(uploaded_and_reused(&source.back_up(1, "backups").await.1), (1, 1));
-    run_ok(&verify, &[]).await;
-    assert_eq!(uploaded_and_reused(&source.back_up(1, "backups").await.1), (0, 2));
-    flip_a_bit(&segment);
-    run_ok(&["backup", "run", &backups, "--full", "--node", &source.world.url(1)], &[]).await;
-    run_ok(&verify, &[]).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_skips_its_own_backup_refuses_to_guess_and_stays_known_after_its_backup_is_deleted() {
     let mut source = Source::start(1, "1h").await;
     let (original, backups) = (records_of(&source.world, "api").await, url(&source.path("backups")));
@@ -403,25 +247,6 @@ async fn a_restore_skips_its_own_backup_refuses_to_guess_and_stays_known_after_i
     let refused = run_failing(&restore[..5], &[]).await;
     assert!(refused.contains(&ids[0]) && refused.matches("--backup").count() == 2, "{refused}");
     assert!(run_failing(&restore, &[]).await.contains("--later-deletes"));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn queries_deletes_and_backups_work_again_once_a_lost_object_is_given_up() {
-    let source = Source::start(3, "0s").await;
-    let (tier, node) = (url(&source.path("tier")), source.world.url(2));
-    fs::remove_file(files(&source.path("tier"), ".blocks").remove(0)).unwrap();
-    let repair = ["tier", "repair", &tier, "--node", &node, "--accept-data-loss"];
-    assert!(run_failing(&repair[..5], &[]).await.contains("--accept-data-loss"));
-    let mount_point = tempfile::tempdir().unwrap();
-    let from_nowhere = [&repair[..], &["--from", mount_point.path().to_str().unwrap()]].concat();
-    assert!(run_failing(&from_nowhere, &[]).await.contains("check its mount"));
-    assert!(run_ok(&repair, &[]).await.contains("gave up at most 40 records"));
-    assert!(run_ok(&repair[..5], &[]).await.contains("the tier is intact"));
-    let recent = records_of(&source.world, "api").await;
-    assert_eq!(recent.len(), 2 * EACH);
-    source.delete_marked().await;
-    source.wait_for_request("the request is done", is_done).await;
-    assert_eq!(source.restore(&source.back_up(1, "backups").await.0).await.0, unmarked(&recent));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -462,74 +287,6 @@ async fn a_delete_reaches_the_backups_of_an_earlier_restore_of_the_same_source()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delete_in_an_attached_cluster_reaches_the_backup_that_its_predecessor_restored() {
-    let mut source = Source::start(1, "1h").await;
-    let (first, _) = source.back_up(1, "backups").await;
-    let [backups, tier, second] = ["backups", "tier", "second"].map(|name| url(&source.path(name)));
-    source.restart(|data, settings| lose(data, settings).replace(&tier, &second).replace("\"1d\"", "\"1s\"")).await;
-    let node = source.world.url(1);
-    run_ok(&["restore", "--from", &backups, "--to", &node], &[]).await;
-    source.wait_until_attachable("80 records").await;
-    source.lose_and_attach().await;
-    let (before, request) = (contents(&source.path("backups")), source.delete_marked().await);
-    assert!(source.world.run(&["delete", "status", &request, "--node", &node]).await.contains(&first));
-    assert!(contents(&source.path("backups")) == before);
-    source.change_store(&["adopt", &second]).await.unwrap();
-    source.wait_for_saved_requests(1).await;
-    assert!(source.world.run(&["delete", "status", &request, "--node", &node]).await.contains(&first));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_attached_cluster_does_not_silently_give_up_undescribed_records() {
-    let mut source = Source::start(1, "1h").await;
-    source.wait_until_attachable("40 records").await;
-    source.lose_and_attach().await;
-    let (tier, segment) = (url(&source.path("tier")), files(&source.path("tier"), ".blocks").remove(0));
-    fs::copy(&segment, segment.with_file_name(format!("{:020}-{:020}.blocks", 40, 79))).unwrap();
-    source.assert_refused(&["adopt", &tier], "up to 40 records").await;
-    source.change_store(&["adopt", &tier, "--accept-data-loss"]).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rollback_does_not_run_a_request_that_was_cancelled_meanwhile() {
-    let mut source = Source::start(1, "40s").await;
-    let (original, node) = (records_of(&source.world, "api").await, source.world.url(1));
-    source.back_up(1, "backups").await;
-    let request = source.delete_marked().await;
-    source.wait_for_saved_requests(1).await;
-    source.restart(|data, settings| keep_copy(data, settings).replace("\"40s\"", "\"1h\"")).await;
-    let cancel = ["delete", "cancel", &request, "--node", &node];
-    source.world.run(&cancel).await;
-    source.wait_for_saved_requests(0).await;
-    let (mount, share) = (source.dir.path().to_owned(), source.world.dir.path().join("share"));
-    source
-        .restart(|data, settings| {
-            fs::rename(&mount, &share).unwrap();
-            fs::write(&mount, "").unwrap();
-            roll_back(data, settings)
-        })
-        .await;
-    source.wait_for_request("the request waits for the stores", |request| !request.waiting.is_empty()).await;
-    let status = run_ok(&["delete", "status", &request, "--node", &node], &[]).await;
-    assert!(status.contains("cannot look for former tiers"), "{status}");
-    fs::remove_file(&mount).unwrap();
-    fs::rename(&share, &mount).unwrap();
-    let is_held_back =
-        |request: &DeleteReport| request.waiting.iter().any(|why| why.contains("a copy of this cluster has used it"));
-    assert_eq!(
-        source.wait_for_request("a store shows the rollback", is_held_back).await.stage,
-        DeleteStageReport::Hidden
-    );
-    for store in ["backups", "tier", "tier"] {
-        let adopted = source.world.run(&["store", "adopt", &url(&source.path(store)), "--node", &node]).await;
-        assert!(adopted.contains(&request), "{adopted}");
-    }
-    source.back_up(1, "backups").await;
-    source.world.run(&cancel).await;
-    assert_eq!(records_of(&source.world, "api").await, original);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delete_reaches_the_backups_of_a_cluster_that_was_restored_before_it() {
     let source = Source::start(1, "1h").await;
     let (backups, _) = (url(&source.path("backups")), source.back_up(1, "backups").await);
@@ -543,24 +300,6 @@ async fn a_delete_reaches_the_backups_of_a_cluster_that_was_restored_before_it()
     assert!(source.world.run(&["delete", "status", &later, "--node", &source.world.url(1)]).await.contains(id));
     let refused = run_failing(&["restore", "--from", &backups, "--backup", id, "--node", &third.url(1)], &[]).await;
     assert!(refused.contains(&later) && !refused.contains(&applied), "{refused}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_start_no_request_runs_until_the_writer_of_a_backup_directory_rules_out_a_rollback() {
-    let mut source = Source::start(3, "20s").await;
-    source.back_up(3, "backups").await;
-    source.delete_marked().await;
-    source.world.kill_all();
-    let file = source.world.dir.path().join("cluster.toml");
-    // The request waits however long the nodes have run.
-    fs::write(&file, fs::read_to_string(&file).unwrap().replace("\"20s\"", "\"1s\"")).unwrap();
-    source.world.cluster.node(2).start().unwrap();
-    source.world.start_node(1).await;
-    let is_held_back =
-        |request: &DeleteReport| request.waiting.iter().any(|why| why.contains("node 3 does not confirm"));
-    assert_eq!(source.wait_for_request("the request waits", is_held_back).await.stage, DeleteStageReport::Hidden);
-    source.world.start_node(3).await;
-    source.wait_for_request("the request runs", |request| request.stage != DeleteStageReport::Hidden).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -603,95 +342,6 @@ async fn a_detached_store_that_has_requests_gets_no_later_one() {
         source.wait_for_saved_requests(1).await;
         source.change_store(&["adopt", &url(&source.path("backups"))]).await.unwrap();
         source.change_store(&["detach", &url(&source.path("backups"))]).await.unwrap();
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_of_a_store_that_is_one_change_old_does_not_pass_for_it() {
-    let source = Source::start(1, "1h").await;
-    source.back_up(1, "backups").await;
-    copy_dir(&source.path("backups"), &source.path("older"));
-    source.back_up(1, "backups").await;
-    fs::rename(source.path("backups"), source.path("current")).unwrap();
-    fs::rename(source.path("older"), source.path("backups")).unwrap();
-    assert!(source.refused_backup().await.contains("it is an older copy"));
-    source.change_store(&["adopt", &url(&source.path("backups"))]).await.unwrap();
-    source.back_up(1, "backups").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repair_takes_neither_a_copy_for_the_tier_nor_a_foreign_store_for_its_backups() {
-    let (source, stranger) = (Source::start(1, "1h").await, Source::start(1, "1h").await);
-    source.back_up(1, "backups").await;
-    stranger.back_up(1, "backups").await;
-    let (other, node) = (source.path("other"), source.world.url(1));
-    copy_dir(&source.path("tier"), &other);
-    fs::remove_file(files(&other, ".blocks").remove(0)).unwrap();
-    let [tier, copy, backups] = ["tier", "other", "backups"].map(|name| url(&source.path(name)));
-    let repair = ["tier", "repair", &copy, "--from", &backups, "--node", &node];
-    assert!(source.world.run_failing(&repair).await.contains("Mount the tier here"));
-    fs::rename(source.path("tier"), source.path("away")).unwrap();
-    assert!(source.world.run_failing(&repair).await.contains("create or mount it"), "the node cannot read its tier");
-    assert!(
-        source.world.run_failing(&[&repair[..], &["--dry-run"]].concat()).await.contains("only the copy is checked")
-    );
-    assert!(files(&other, ".blocks").is_empty());
-
-    fs::rename(source.path("away"), source.path("tier")).unwrap();
-    fs::remove_file(files(&source.path("tier"), ".blocks").remove(0)).unwrap();
-    let foreign = url(&stranger.path("backups"));
-    let refusal = source
-        .world
-        .run_failing(&["tier", "repair", &tier, "--from", &foreign, "--accept-data-loss", "--node", &node])
-        .await;
-    assert!(refusal.contains("no backups of this cluster") && refusal.contains(&backups), "{refusal}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_record_is_given_up_until_every_backup_store_was_searched() {
-    let source = Source::start(1, "1h").await;
-    let original = records_of(&source.world, "api").await;
-    source.back_up(1, "backups").await;
-    source.back_up(1, "other").await;
-    let lost = files(&source.path("tier"), ".blocks").into_iter().chain(files(&source.path("backups/segments"), ""));
-    lost.for_each(|path| fs::remove_file(path).unwrap());
-    let ([tier, backups, other], node) =
-        (["tier", "backups", "other"].map(|name| url(&source.path(name))), source.world.url(1));
-    let repair = ["tier", "repair", &tier, "--accept-data-loss", "--node", &node, "--from", &backups, "--from", &other];
-    assert!(run_failing(&repair[..8], &[]).await.contains(&format!("add `--from {other}`")));
-    assert!(run_ok(&repair, &[]).await.contains("rebuilt 1 object"));
-    assert_eq!(records_of(&source.world, "api").await, original);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bundle_that_is_given_up_keeps_what_an_older_backup_has_unless_records_were_erased_since() {
-    for erases in [false, true] {
-        let mut source = Source::start(1, "0s").await;
-        source.back_up(1, "backups").await;
-        source.store(0).await;
-        source.wait_for_local_segments(|names| names.iter().any(|name| name.contains("0119."))).await;
-        if erases {
-            source.delete_marked().await;
-            source.wait_for_request("the request is done", is_done).await;
-        }
-        let first = files(&source.path("tier"), "");
-        source.restart(|_, settings| settings.replace("after = \"1d\"", "after = \"1s\"")).await;
-        source.wait_for_local_segments(<[String]>::is_empty).await;
-        let mut later = bundles(&source.path("tier")).into_keys().filter(|path| !first.contains(path));
-        fs::remove_dir_all(later.next().unwrap().parent().unwrap()).unwrap();
-        let ([tier, backups], node) = (["tier", "backups"].map(|name| url(&source.path(name))), source.world.url(1));
-        let repair = ["tier", "repair", &tier, "--node", &node, "--from", &backups, "--accept-data-loss"];
-        let (refusal, records) =
-            if erases { ("from before the last erasure", EACH) } else { ("offsets 80 to 119", 2 * EACH) };
-        let refused = run_failing(&repair[..7], &[]).await;
-        assert!(refused.contains(refusal), "{refused}");
-        // This request cannot finish before the repair, and then also erases what that has put back.
-        let request = source.delete_marked().await;
-        source.wait_for_request("it is erasing", |it| it.id == request && it.stage != DeleteStageReport::Hidden).await;
-        run_ok(&repair, &[]).await;
-        source.wait_for_request("it is done", |it| it.id == request && is_done(it)).await;
-        let kept = records_of(&source.world, "api").await;
-        assert!(kept.len() == records && kept == unmarked(&kept), "{kept:?}");
     }
 }
 
