@@ -258,9 +258,16 @@ async fn doctor_names_a_wiped_node_that_has_started_a_cluster_of_its_own() {
     fs::remove_dir_all(&node.data).unwrap();
     world.start_node(1).await;
     let stray = world.node_report(1).await.unwrap().cluster.unwrap();
-    for urls in [world.url(2), [1, 2, 3].map(|id| world.url(id)).join(",")] {
+    world.cluster.node(3).kill().unwrap();
+    wait_until("node 3 is down", WAIT_TIMEOUT, || async {
+        let link = world.member(2, 3).await?.link;
+        if link == "connected" { Err(link) } else { Ok(()) }
+    })
+    .await;
+    for urls in [world.url(2), [1, 2].map(|id| world.url(id)).join(",")] {
         let output = world.command(&["doctor", "--node", &urls]).await;
         let findings = String::from_utf8_lossy(&output.stdout);
         assert!(findings.contains(&format!("it belongs to cluster {stray}")), "{findings}");
+        assert!(findings.contains("no majority without"), "{findings}");
     }
 }

@@ -22,7 +22,7 @@ pub(super) fn check(seen: &Observations) -> Vec<Finding> {
         findings.into_iter().flatten().chain(health::check(seen, member.node)).map(|finding| finding.on(member.node))
     });
     let of_cluster = [replication(seen), redundancy(seen), upgrade(seen), backups(seen)];
-    let strangers = seen.responding().filter_map(|(id, node)| Some(other_cluster(seen, node)?.on(id)));
+    let strangers = seen.nodes.keys().filter_map(|id| other_cluster(seen, *id));
     strangers
         .chain(of_members)
         .chain(of_cluster.into_iter().flatten().map(Finding::needs_majority))
@@ -40,8 +40,7 @@ fn reachability(seen: &Observations, member: &MemberReport) -> Option<Finding> {
     let section = if is_one_link { "OPERATIONS.md#sick-node" } else { "OPERATIONS.md#node-certificate-errors" };
     match seen.nodes.get(&member.node) {
         // `membership` or `other_cluster` names the cause.
-        Some(Ok(node)) if other_cluster(seen, node).is_some() => None,
-        _ if member.new_store.is_some() => None,
+        _ if member.new_store.is_some() || seen.other_cluster(member.node).is_some() => None,
         Some(Ok(_)) if cut_off.is_empty() => None,
         Some(Ok(_)) => Some(
             Check::Reachability
@@ -78,15 +77,13 @@ fn reachability(seen: &Observations, member: &MemberReport) -> Option<Finding> {
     }
 }
 
-fn other_cluster(seen: &Observations, node: &NodeObservations) -> Option<Finding> {
-    let (its, ours) =
-        node.view.cluster.as_ref().zip(seen.cluster.cluster.as_ref()).filter(|(its, ours)| its != ours)?;
-    let problem = format!("it belongs to cluster {its}, and shares no records with cluster {ours}");
-    Some(Check::Membership.error(problem).fix(
-        "Stop sending to the node that started a new cluster, and back it up. Then readmit it with an empty data directory and a \
-         cluster file that lists the other nodes.",
-        "OPERATIONS.md#lost-data-directory",
-    ))
+/// Only the operator knows which cluster counts: after a recovery, it may be the smaller one.
+fn other_cluster(seen: &Observations, node: NodeId) -> Option<Finding> {
+    let (its, ours) = (seen.other_cluster(node)?, seen.cluster.cluster.as_ref()?);
+    let problem = format!("it belongs to cluster {its}, and shares no writes with cluster {ours}");
+    let action = "Decide which cluster to keep, and send only to that one. Back up the other. Its nodes can then join with empty data \
+                  directories, and cluster files that list the members.";
+    Some(Check::Membership.error(problem).fix(action, "OPERATIONS.md#lost-data-directory").on(node))
 }
 
 fn membership(seen: &Observations, member: &MemberReport) -> Option<Finding> {

@@ -13,7 +13,9 @@ const LOCAL_READS: &str = "Meanwhile, `millpond query --stale` reads one node's 
 
 /// Returns the members that are down or have lost their data.
 pub(super) fn missing(seen: &Observations) -> Vec<NodeId> {
-    let is_missing = |member: &&MemberReport| member.new_store.is_some() || !seen.runs(member.node);
+    let is_missing = |member: &&MemberReport| {
+        member.new_store.is_some() || !seen.runs(member.node) || seen.other_cluster(member.node).is_some()
+    };
     seen.members().filter(is_missing).map(|member| member.node).collect()
 }
 

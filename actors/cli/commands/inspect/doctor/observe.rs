@@ -1,6 +1,5 @@
 //! Collects what `millpond doctor` checks, from the HTTP API of every node.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ use crate::commands::{NodesArgs, REQUEST_TIMEOUT, describe_no_response, format_e
 /// What the nodes report, at about one moment.
 #[derive(Debug)]
 pub(super) struct Observations {
-    /// The cluster as one node sees it. That node is ready, if any is, and belongs to the same cluster as most others.
+    /// The cluster as one node sees it. That node is ready, if any of its members is.
     pub(super) cluster: ClusterReport,
     /// Each node's reports, or the reason why it gave none.
     pub(super) nodes: BTreeMap<NodeId, Result<NodeObservations, String>>,
@@ -36,6 +35,12 @@ impl Observations {
 
     pub(super) fn members(&self) -> impl Iterator<Item = &MemberReport> {
         self.cluster.members()
+    }
+
+    /// Returns the id of a node's cluster, if that is another one.
+    pub(super) fn other_cluster(&self, id: NodeId) -> Option<&str> {
+        let (its, ours) = (self.nodes.get(&id)?.as_ref().ok()?.view.cluster.as_ref()?, self.cluster.cluster.as_ref()?);
+        (its != ours).then_some(its)
     }
 
     /// Returns true if a node has responded, or another one is connected to it.
@@ -110,11 +115,16 @@ pub(super) async fn observe(args: &NodesArgs) -> Result<Observations> {
         }
     }
     ensure!(nodes.values().any(Result::is_ok), "node {} stopped responding during the check", first_view.seen_from);
-    let responding = || nodes.values().flatten();
-    let cluster_size = |node: &NodeObservations| responding().filter(|it| it.view.cluster == node.view.cluster).count();
-    let ready = responding().filter(|node| node.status.ready).min_by_key(|node| Reverse(cluster_size(node)));
-    let cluster = ready.map_or_else(|| first_view.clone(), |node| node.view.clone());
+    let cluster = main_view(&first_view, &nodes.values().flatten().collect::<Vec<_>>()).clone();
     Ok(Observations { cluster, nodes, now: now() / 1_000_000_000 })
+}
+
+/// Returns the best view of the cluster. If the nodes belong to several, that is the one with the most members.
+fn main_view<'a>(first: &'a ClusterReport, nodes: &[&'a NodeObservations]) -> &'a ClusterReport {
+    let others = nodes.iter().map(|node| &node.view).filter(|view| view.cluster != first.cluster);
+    let largest = others.chain([first]).max_by_key(|view| view.members().count()).unwrap_or(first);
+    let ready = nodes.iter().find(|node| node.status.ready && node.view.cluster == largest.cluster);
+    ready.map_or(largest, |node| &node.view)
 }
 
 /// Returns true if one of the nodes runs, but defers the authentication.
