@@ -67,6 +67,8 @@ struct Listing {
     requests: Vec<Versioned<DeleteRequest>>,
     cluster: Arc<ClusterState>,
     reports: StorageReports,
+    /// Whether requests are published to a tier.
+    is_published: bool,
     now: i64,
 }
 
@@ -74,15 +76,20 @@ impl Listing {
     async fn load(storage: &StorageHandle, visibility: &Visibility, id: Option<&str>) -> Result<Self, RequestError> {
         let (cluster, now) = (storage.current_cluster().await?, storage.now());
         let requests = visibility.requests(&cluster, id)?;
-        let is_active = requests.iter().any(|request| !request.value.is_done() && now >= request.value.erase_at);
+        let is_published = storage.destination().is_some();
+        let is_active = requests.iter().any(|it| !it.value.is_done() && (is_published || now >= it.value.erase_at));
         let reports = if is_active { storage.reports().await } else { StorageReports::new() };
-        Ok(Self { requests, cluster, reports, now })
+        Ok(Self { requests, cluster, reports, is_published, now })
     }
 
     /// Returns the percentage, of which erasing and purging each count for half, and the unfinished steps.
     fn progress(&self, Versioned { version, value: request, .. }: &Versioned<DeleteRequest>) -> (u8, Vec<String>) {
         let (base, ErasureProgress { done, mut waiting }) = match request.stage {
-            DeleteStage::Hidden(_) if self.now < request.erase_at => return (0, Vec::new()),
+            DeleteStage::Hidden(_) if self.now < request.erase_at => {
+                let is_missing = self.is_published && self.reports.values().all(|report| report.described < *version);
+                let step = "the tier does not have the request yet, so a cluster that attaches it may miss it";
+                return (0, Vec::from_iter(is_missing.then(|| step.to_owned())));
+            }
             DeleteStage::Hidden(_) => (0, ErasureProgress::default()),
             DeleteStage::Erasing { .. } => (0, self.cluster.erasing_progress(*version, &self.reports)),
             DeleteStage::Purging { .. } => (50, self.cluster.purging_progress(*version, &self.reports)),

@@ -9,6 +9,7 @@ use hyper::header::DATE;
 use jiff::fmt::rfc2822;
 use millpond_api::access::TokenReport;
 use millpond_api::deletes::DELETE_ID_HEADER;
+use millpond_api::deletes::DeleteStageReport;
 use millpond_client::http::HttpResponse;
 use millpond_core::access::{AccessGrant, AccessOperation, Principal, Role};
 use millpond_core::deletion::newest_timestamp;
@@ -24,6 +25,7 @@ use crate::cluster::describe_query_error;
 use crate::commands::read::range::RangeArgs;
 use crate::commands::read::records::{Record, RecordFormatter};
 use crate::commands::{TenantScopedNodesArgs, TextStyle, format_error_chain, now, pluralize};
+use crate::output::escape::escaped;
 
 /// The number of records that a dry run shows.
 const EXAMPLES: &str = "5";
@@ -95,6 +97,9 @@ pub(super) async fn run(args: &CreateArgs) -> Result<()> {
     let id = selection.delete(&client).await?;
     let created = client.find(&id).await.and_then(|found| found.context("it has been cancelled"));
     let created = created.with_context(|| format!("delete request {id} was created, but cannot be shown"))?;
+    for step in created.waiting.iter().filter(|_| created.stage == DeleteStageReport::Hidden) {
+        eprintln!("note: {}", escaped(step));
+    }
     let message = format!(
         "delete request {id} hides {records} {scope}\n\
          until {}, `millpond delete cancel {id}` restores them\n\
