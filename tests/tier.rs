@@ -271,6 +271,20 @@ async fn uploads_continue_while_removals_fail_and_renewed_credentials_need_no_re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_listings_fail_neither_a_repair_nor_the_first_query_and_a_delete_says_that_it_is_unpublished() {
+    let mut tiered = TierWorld::start(1, String::new).await;
+    tiered.tier("").await;
+    let (url, node) = (tiered.bucket.url(), tiered.world.url(1));
+    tiered.bucket.set_mode(ProxyMode::SlowListings).await;
+    run_ok(&["tier", "repair", &url, "--node", &node, "--missing-only", "--dry-run"], &tiered.bucket.variables()).await;
+    // With an edited URL, as after an attachment, nothing is published, and no check of the owner lists the key ring.
+    tiered.restart_with(&tier_settings(&format!("{url}/edited"))).await;
+    assert_eq!(tiered.explain(1, OLD).await.0, OLD_RECORDS);
+    let (output, text) = millpond(&["delete", OLD, "--since", "30d", "--yes", "--node", &node], &[]).await;
+    assert!(output.status.success() && text.contains("the tier does not have the request yet"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upload_whose_object_has_left_the_store_since_it_was_read_back_is_not_committed() {
     let mut tiered = TierWorld::start(1, String::new).await;
     // Several listings lie between the last object and the commit.

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::pin::pin;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{join, try_join_all};
 use millpond_core::id::ShardId;
 use millpond_core::limits;
 use millpond_core::query::QueryError;
@@ -171,8 +171,15 @@ impl Tier {
         outcome.map(|bytes| (bytes, requests))
     }
 
-    /// Completes once no read has succeeded for a while. A fixed timeout would also fail the large reads of a slow link.
+    /// Completes once the store has stopped responding. The first read may wait longer than that for a listing of the key ring, and
+    /// would begin it again if it were cancelled.
     async fn silence(&self) -> StoreError {
+        let probes = Box::pin(self.unless_silent(limits::TIER_SILENCE_MAX, std::future::pending::<()>()));
+        join(self.reads_stalled(), probes).await.0
+    }
+
+    /// Completes once no read has succeeded for a while. A fixed timeout would also fail the large reads of a slow link.
+    async fn reads_stalled(&self) -> StoreError {
         let mut since = Instant::now();
         loop {
             sleep_until(since + limits::TIER_SILENCE_MAX).await;

@@ -55,7 +55,7 @@ pub const TIER_OWNER_NOTICE: Duration = TIER_OWNER_INTERVAL.saturating_mul(2);
 /// The interval of the check while it fails.
 pub const TIER_OWNER_RETRY: Duration = Duration::from_secs(10);
 /// The duration from which a check is logged as slow. Each bundle waits for several.
-pub const TIER_OWNER_SLOW: Duration = Duration::from_secs(10);
+pub const TIER_OWNER_SLOW: Duration = Duration::from_secs(5);
 /// The objects of a former tier that are removed at once.
 pub const TIER_REMOVALS_AT_ONCE: usize = 16;
 /// The interval at which a node asks its peers whether their disks are filling.

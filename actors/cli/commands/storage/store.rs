@@ -2,22 +2,19 @@
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_core::config::BackupStoreUrl;
 use serde_json::{Value, json};
 
+use super::LISTING_TIMEOUT;
 use super::backup::store_argument;
 use super::recover::attach;
 use super::restore::LaterDeletes;
 use crate::cluster::admin::{confirm, post_within};
 use crate::commands::NodesArgs;
 use crate::output::escape::escaped;
-
-/// The node may list every object of two stores.
-const TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// Attach, adopt, move or detach a tier or backup store, or apply a stricter retention now
 #[derive(ClapArgs, Debug)]
@@ -103,7 +100,7 @@ struct ChangeArgs {
 impl ChangeArgs {
     async fn send(&self, danger: &str, route: &str, body: Value) -> Result<Value> {
         confirm(self.yes, danger)?;
-        Ok(serde_json::from_slice(&post_within(TIMEOUT, &self.nodes, route, &body).await?)?)
+        Ok(serde_json::from_slice(&post_within(LISTING_TIMEOUT, &self.nodes, route, &body).await?)?)
     }
 }
 
@@ -143,7 +140,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Command::Move { from, to, accept_data_loss, nodes } => {
             let body = json!({ "from": from.as_str(), "to": to.as_str(), "accept_data_loss": accept_data_loss });
             let moved: Value =
-                serde_json::from_slice(&post_within(TIMEOUT, &nodes, "/api/v1/stores/move", &body).await?)?;
+                serde_json::from_slice(&post_within(LISTING_TIMEOUT, &nodes, "/api/v1/stores/move", &body).await?)?;
             if moved["compared"] == false {
                 eprintln!(
                     "warning: {from} is empty or did not respond, so the copy may be incomplete; check it with `millpond tier repair --dry-run` or `millpond backup verify`"

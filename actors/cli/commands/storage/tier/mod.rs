@@ -23,8 +23,10 @@ use millpond_core::time::to_rfc3339;
 use millpond_store::{Profile, Store, StoreErrorKind, StoreOptions};
 
 use self::bundle::{Findings, Stores};
+use super::LISTING_TIMEOUT;
 use super::backup::{ProgressReporter, store_argument};
-use crate::cluster::admin::{ClusterChangeProgress, post, wait};
+use crate::cluster::Request;
+use crate::cluster::admin::{ClusterChangeProgress, post_within, wait};
 use crate::commands::{NodesArgs, fetch_json, pluralize};
 
 /// How long the cluster may take to rewrite one bundle.
@@ -111,7 +113,8 @@ pub(crate) async fn run(Args { command: Command::Repair(args) }: Args) -> Result
 
 /// Asks the node whether the tier may be repaired, and by which marker it is recognized. A dry run is only warned.
 async fn prepare(args: &RepairArgs, usage: &str) -> Result<ShardTierReport> {
-    let report: ShardTierReport = fetch_json(&args.nodes, &format!("/api/v1/shards/0/tier?repair={usage}")).await?;
+    let path = format!("/api/v1/shards/0/tier?repair={usage}");
+    let report: ShardTierReport = args.nodes.connect(LISTING_TIMEOUT)?.json(&Request::get(&path)).await?;
     match report.refusal.as_ref().filter(|_| report.url.is_some()) {
         Some(why) if args.dry_run => eprintln!("warning: {why}"),
         Some(why) => bail!("{why}"),
@@ -136,7 +139,7 @@ async fn give_up(
 ) -> Result<()> {
     let searched_backups = from.iter().map(ToString::to_string).collect();
     let request = AcceptLossRequest { shard: shard.0, bundle: entry.dir(), searched_backups };
-    post(nodes, "/api/v1/stores/accept-loss", &serde_json::to_value(request)?).await?;
+    post_within(LISTING_TIMEOUT, nodes, "/api/v1/stores/accept-loss", &serde_json::to_value(request)?).await?;
     let replaced = async || {
         Ok(if listing(nodes, *shard).await?.bundles.contains(entry) {
             ClusterChangeProgress::Wait(format!(
