@@ -5,6 +5,8 @@
 //! last batch ended. The [`shipper`] runs both halves.
 
 pub mod input;
+pub mod metrics;
 pub mod shipper;
 pub mod sources;
 pub mod spool;
+pub mod tree;

@@ -13,6 +13,7 @@ use millpond_actors::boot::preflight;
 use millpond_actors::boot::{self, BootError};
 use millpond_actors::runtime::env::ExitReason;
 use millpond_actors::runtime::host::settings::{self, SettingsError};
+use millpond_actors::runtime::host::system::StopSignals;
 use millpond_actors::runtime::host::telemetry;
 use millpond_actors::runtime::supervision::RootExit;
 use millpond_api::config::ProblemEffect;
@@ -110,7 +111,7 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<ExitCode> {
         rustix::process::set_parent_process_death_signal(kill).context("cannot set the parent death signal")?;
     }
     // Install the handlers first, so that no signal triggers its default action. As process 1, the default is to ignore it.
-    let mut signals = StopSignals::listen()?;
+    let mut signals = StopSignals::listen().context("cannot listen for signals")?;
     let hangup = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
     let mut config = match args.settings() {
         Ok(config) => config,
@@ -183,27 +184,6 @@ async fn serve(
         RootExit::Failed(reason) => {
             telemetry::print_exit_reason(&format!("error: the node stopped: {reason}"));
             ExitCode::from(ExitReason::Supervision as u8)
-        }
-    }
-}
-
-/// The signals that stop a node or an agent.
-pub(crate) struct StopSignals {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl StopSignals {
-    pub(crate) fn listen() -> anyhow::Result<Self> {
-        let terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
-        Ok(Self { terminate, interrupt: signal(SignalKind::interrupt()).context("cannot listen for SIGINT")? })
-    }
-
-    /// Waits for a signal, and returns its name.
-    pub(crate) async fn next(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The production implementations of `Env`: system clock, randomness, threads and process exit.
+//! The production implementations of `Env`: system clock, randomness, threads, signals and process exit.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::os::unix::process::CommandExt;
@@ -9,6 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use millpond_core::id::NodeId;
 use millpond_core::limits;
 use millpond_core::time::nanos;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -198,4 +199,26 @@ fn exec_self() -> std::io::Error {
     let name = args.next().unwrap_or_default();
     // This path refers to the running binary even if another version was installed since it started.
     Command::new("/proc/self/exe").arg0(name).args(args).exec()
+}
+
+/// The signals that stop a node or an agent.
+#[derive(Debug)]
+pub struct StopSignals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl StopSignals {
+    pub fn listen() -> std::io::Result<Self> {
+        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+    }
+
+    /// Waits for a signal, and returns its name.
+    pub async fn next(&mut self) -> &'static str {
+        tokio::select! {
+            biased;
+            _ = self.terminate.recv() => "SIGTERM",
+            _ = self.interrupt.recv() => "SIGINT",
+        }
+    }
 }

@@ -2,9 +2,7 @@
 
 mod config;
 mod log;
-mod metrics;
 pub(crate) mod state;
-pub(crate) mod tree;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -16,8 +14,10 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args as ClapArgs;
 use millpond_actors::runtime::host::telemetry;
 use millpond_actors::runtime::supervision::RestartPolicy;
+use millpond_agent::metrics;
 use millpond_agent::shipper::{Shipper, ShipperSettings};
 use millpond_agent::sources::SourceSettings;
+use millpond_agent::tree::AgentTree;
 use millpond_core::access::check_tenant;
 use millpond_core::config::Config;
 use tokio::net::TcpListener;
@@ -26,7 +26,6 @@ use tokio::sync::mpsc;
 
 use self::config::SourceArgs;
 use self::log::AgentLog;
-use self::tree::AgentTree;
 use crate::commands::{TenantScopedNodesArgs, bytes_argument, format_error_chain, state_dir};
 
 /// Room for a few batches, so that reading and sending overlap.

@@ -10,12 +10,12 @@ use anyhow::{Result, anyhow};
 use indicatif::ProgressBar;
 use millpond_agent::shipper::{Shipper, ShipperEvent, ShipperSettings, ShipperStatus};
 use millpond_agent::sources::{FileSettings, SourceSettings};
+use millpond_agent::tree::AgentTree;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::{Args, SendTotals, checkpoint, report};
 use crate::commands::ingest::agent::state::{open_spool, removal_message};
-use crate::commands::ingest::agent::tree::AgentTree;
 use crate::commands::{pluralize, state_dir};
 
 /// The size limit of each file's spool. It is small, because the files themselves are held open during an outage.

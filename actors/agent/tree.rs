@@ -2,20 +2,19 @@
 
 use std::sync::Arc;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use futures_util::future::join_all;
-use millpond_actors::runtime::host::system::SystemClock;
+use millpond_actors::runtime::host::system::{StopSignals, SystemClock};
 use millpond_actors::runtime::supervision::{
     ChildSpec, RestartPolicy, RootExit, SupervisionTreeHandle, SupervisorActor, TreeIdentity, spawn_root,
 };
-use millpond_agent::shipper::Shipper;
-use millpond_core::id::{BootId, NodeId};
+use millpond_base::id::{BootId, NodeId};
 
-use crate::commands::serve::StopSignals;
+use crate::shipper::Shipper;
 
 const ROOT: &str = "agent";
 
-pub(crate) struct AgentTree {
+pub struct AgentTree {
     handle: SupervisionTreeHandle,
     children: Vec<ChildSpec>,
     shippers: Vec<Arc<Shipper>>,
@@ -24,29 +23,29 @@ pub(crate) struct AgentTree {
 
 impl AgentTree {
     /// Creates an empty tree. From now on, SIGTERM and SIGINT cause a clean shutdown.
-    pub(crate) fn new() -> Result<Self> {
+    pub fn new() -> Result<Self> {
         let identity = TreeIdentity { node: NodeId(0), name: ROOT.to_owned(), boot: BootId(0) };
         Ok(Self {
             handle: SupervisionTreeHandle::new(identity, Arc::new(SystemClock), false),
             children: Vec::new(),
             shippers: Vec::new(),
-            signals: StopSignals::listen()?,
+            signals: StopSignals::listen().context("cannot listen for signals")?,
         })
     }
 
-    pub(super) fn handle(&self) -> &SupervisionTreeHandle {
+    pub fn handle(&self) -> &SupervisionTreeHandle {
         &self.handle
     }
 
     /// Adds a shipper's sender and reader. `suffix` makes their names unique. If one of them keeps failing, the process exits.
-    pub(crate) fn add_shipper(&mut self, suffix: &str, shipper: &Arc<Shipper>) {
+    pub fn add_shipper(&mut self, suffix: &str, shipper: &Arc<Shipper>) {
         let (sender, reader) = (Arc::clone(shipper), Arc::clone(shipper));
         self.add(&format!("sender{suffix}"), RestartPolicy::VITAL, move || Arc::clone(&sender).send());
         self.add(&format!("reader{suffix}"), RestartPolicy::VITAL, move || Arc::clone(&reader).read());
         self.shippers.push(Arc::clone(shipper));
     }
 
-    pub(super) fn add<T: Future<Output = ()> + Send + 'static>(
+    pub fn add<T: Future<Output = ()> + Send + 'static>(
         &mut self,
         name: &str,
         policy: RestartPolicy,
@@ -56,7 +55,7 @@ impl AgentTree {
     }
 
     /// Runs until a signal arrives, and then shuts down. Fails at once if `failure` completes or the supervisor gives up.
-    pub(crate) async fn run_until(mut self, failure: impl Future<Output = anyhow::Error>) -> Result<()> {
+    pub async fn run_until(mut self, failure: impl Future<Output = anyhow::Error>) -> Result<()> {
         let address = self.handle.register(ROOT, None);
         let mut root = spawn_root::<SupervisorActor>(&address, self.children).await.map_err(|error| anyhow!(error))?;
         tokio::select! {

@@ -11,16 +11,16 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use millpond_actors::runtime::host::system::now;
 use millpond_actors::runtime::metrics::{self, Metrics};
 use millpond_actors::runtime::supervision::{self, SupervisionTreeHandle};
-use millpond_agent::shipper::{Shipper, ShipperStatus};
 use millpond_client::{BreakerState, Client};
 use prometheus_client::metrics::MetricType;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::commands::now;
+use crate::shipper::{Shipper, ShipperStatus};
 
 /// Enough for a few scrapers and probes. Further connections wait.
 const CONNECTIONS_MAX: usize = 32;
@@ -60,14 +60,14 @@ const GAUGES: [StatusMetric; 8] = [
     }),
 ];
 
-pub(super) struct Endpoint {
+pub struct Endpoint {
     listener: TcpListener,
     metrics: Metrics,
     shipper: Arc<Shipper>,
 }
 
 impl Endpoint {
-    pub(super) fn new(
+    pub fn new(
         listener: TcpListener,
         shipper: &Arc<Shipper>,
         client: Client,
@@ -96,7 +96,7 @@ impl Endpoint {
         Arc::new(Self { listener, metrics, shipper: Arc::clone(shipper) })
     }
 
-    pub(super) async fn serve(self: Arc<Self>) {
+    pub async fn serve(self: Arc<Self>) {
         let mut connections = JoinSet::new();
         loop {
             while connections.len() >= CONNECTIONS_MAX {
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_metric() {
-        let manual = include_str!("../../../../../docs/AGENT.md");
+        let manual = include_str!("../../docs/AGENT.md");
         let counters = COUNTERS.map(|(name, ..)| format!("`millpond_{name}_total`"));
         let gauges = GAUGES.map(|(name, ..)| format!("`millpond_{name}`"));
         let missing: Vec<_> = counters.iter().chain(&gauges).filter(|name| !manual.contains(*name)).collect();
