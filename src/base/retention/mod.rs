@@ -337,6 +337,19 @@ pub fn shared_limit<'s>(budget: u64, segments: impl Iterator<Item = &'s SegmentM
     unused.max(newer.map(|segment| segment.bytes).sum())
 }
 
+/// Returns the sizes at which the shards of a family end up if each keeps to its [`shared_limit`].
+pub fn settled_sizes(budget: u64, shards: &[Vec<SegmentMeta>]) -> Vec<u64> {
+    let mut sizes: Vec<u64> = shards.iter().map(|segments| segments.iter().map(|it| it.bytes).sum()).collect();
+    let mut left: Vec<&[SegmentMeta]> = shards.iter().map(Vec::as_slice).collect();
+    while sizes.iter().sum::<u64>() > budget
+        && let Some(at) = (0..left.len()).filter(|at| left[*at].len() > 1).min_by_key(|at| left[*at][0].max_timestamp)
+    {
+        sizes[at] -= left[at][0].bytes;
+        left[at] = &left[at][1..];
+    }
+    sizes
+}
+
 fn before(now: i64, age: Duration) -> i64 {
     now.saturating_sub(nanos(age))
 }

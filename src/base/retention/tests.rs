@@ -62,6 +62,7 @@ fn shards_that_share_a_limit_drop_the_oldest_segments_of_all() {
         ([vec![1, 2], vec![3, 4, 5, 6]], 30, vec![2, 5, 6]),
     ] {
         let mut shards: [Vec<SegmentMeta>; 2] = days.map(|days| days.into_iter().map(day).collect());
+        let predicted = settled_sizes(budget, &shards);
         for _ in 0..8 {
             let reported = shards.each_ref().map(|segments| RetainedData::of(segments.iter()));
             for (at, segments) in shards.iter_mut().enumerate() {
@@ -73,6 +74,7 @@ fn shards_that_share_a_limit_drop_the_oldest_segments_of_all() {
         let mut left: Vec<u64> = shards.concat().iter().map(|segment| segment.from.0).collect();
         left.sort_unstable();
         assert_eq!(left, kept);
+        assert_eq!(predicted, shards.each_ref().map(|segments| RetainedData::of(segments.iter()).bytes));
     }
 }
 

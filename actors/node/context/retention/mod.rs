@@ -2,7 +2,7 @@
 
 pub(crate) mod settled;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use millpond_api::config::{ConfigProblem, ProblemEffect, ProblemSubject};
@@ -14,7 +14,7 @@ use millpond_core::id::{ClusterVersion, NodeId, Offset, ShardId};
 use millpond_core::limits;
 use millpond_core::query::ShardView;
 use millpond_core::record::RecordsSummary;
-use millpond_core::retention::{AcceptedDelay, RetentionLimits, RetentionRule};
+use millpond_core::retention::{AcceptedDelay, RetentionLimits, RetentionPolicy, RetentionRule, settled_sizes};
 use millpond_core::storage::segment_list::ListEntry;
 use millpond_core::time::{nanos, to_rfc3339};
 use tokio::sync::oneshot;
@@ -227,11 +227,21 @@ impl NodeContext {
         // Expired records are also erased behind a segment that stays.
         let oldest = policy.oldest(self.wait_ends(since).max(now));
         let (mut expired, mut all) = (0, 0);
+        let mut families: BTreeMap<u32, Vec<ShardView>> = BTreeMap::new();
         for view in self.local_views().await {
-            let sealed: Vec<_> = segments(&view).collect();
-            let first = policy.first_to_keep(sealed.into_iter(), u64::try_from(now / 1_000_000).unwrap_or(0));
-            all += records(&view, |_| true);
-            expired += records(&view, |it| Some(Offset(it.last_offset)) < first || Some(it.min_timestamp) < oldest);
+            families.entry(view.shard.0 % self.state.shards().initial_count()).or_default().push(view);
+        }
+        for (initial, views) in families {
+            let sealed: Vec<Vec<_>> = views.iter().map(|view| segments(view).copied().collect()).collect();
+            // The members on other nodes are taken to need an equal share of the family's budget.
+            let members = self.state.shards().family(ShardId(initial)).members().count() as u64;
+            let budget = policy.shard_bytes.map_or(u64::MAX, |bytes| bytes / members * views.len() as u64);
+            for ((view, sealed), size) in views.iter().zip(&sealed).zip(settled_sizes(budget, &sealed)) {
+                let policy = RetentionPolicy { shard_bytes: Some(size), ..policy.clone() };
+                let first = policy.first_to_keep(sealed.iter(), u64::try_from(now / 1_000_000).unwrap_or(0));
+                all += records(view, |_| true);
+                expired += records(view, |it| Some(Offset(it.last_offset)) < first || Some(it.min_timestamp) < oldest);
+            }
         }
         let (when, action) = match self.nodes_with_other_retention() {
             Some(nodes) => (format!("after a wait that begins once {nodes} and this node agree"), "reload every node"),
