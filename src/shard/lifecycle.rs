@@ -65,6 +65,8 @@ pub trait SegmentLifecycleContext {
     fn has_disk_space(&self) -> bool;
     /// Returns true if full disks alone keep the shard from storing records on a majority.
     fn is_blocked_by_full_disks(&self) -> bool;
+    /// Returns true if this node's disk is full, and a backup or a transfer keeps dropped segments on it.
+    fn has_leased_garbage(&self) -> bool;
     /// Returns true if any node with a replica of the shard is short of memory for unsealed records.
     fn has_memory_pressure(&self) -> bool;
     /// Returns true if the replica is fetching a snapshot or waiting to fetch one.
@@ -356,8 +358,10 @@ impl SegmentLifecycle {
         if let Some(below) = progress.expired_below(&self.options.retention, &segments, context.removal_time()) {
             return out.push(Effect::ProposeDrop { below });
         }
-        // One segment at a time, so that no more is lost than the disk needs.
+        // One segment at a time, and only once the last has freed its space, so that no more is lost than the disk needs.
         if context.is_blocked_by_full_disks()
+            && !progress.has_expired_files(&segments)
+            && !context.has_leased_garbage()
             && progress.expired_below(&self.options.wanted_retention, &segments, context.wall_clock()).is_some()
             && let Some(oldest) = segments.iter().find(|segment| segment.meta.to >= progress.first_offset)
             && !oldest.is_tiered

@@ -21,6 +21,7 @@ struct FakeContext {
     segments: Vec<SegmentStatus>,
     disk_space: bool,
     is_blocked_by_full_disks: bool,
+    has_leased_garbage: bool,
     memory_pressure: bool,
     transfer: bool,
     keys_to_keep: Option<u64>,
@@ -49,6 +50,9 @@ impl SegmentLifecycleContext for FakeContext {
     }
     fn is_blocked_by_full_disks(&self) -> bool {
         self.is_blocked_by_full_disks
+    }
+    fn has_leased_garbage(&self) -> bool {
+        self.has_leased_garbage
     }
     fn has_disk_space(&self) -> bool {
         self.disk_space
@@ -107,6 +111,7 @@ impl Fixture {
             segments: Vec::new(),
             disk_space: true,
             is_blocked_by_full_disks: false,
+            has_leased_garbage: false,
             memory_pressure: false,
             transfer: false,
             keys_to_keep: None,
@@ -495,6 +500,12 @@ fn a_pending_retention_drops_one_local_segment_at_a_time_and_only_if_full_disks_
     assert_eq!(fixture.step(RETENTION_CHECK), []);
     fixture.context.is_blocked_by_full_disks = true;
     assert_eq!(fixture.step(RETENTION_CHECK), [Effect::ProposeDrop { below: Offset(10) }]);
+    fixture.context.has_leased_garbage = true;
+    assert_eq!(fixture.step(RETENTION_CHECK), []);
+    fixture.context.has_leased_garbage = false;
     fixture.context.segments[0].is_tiered = true;
     assert_eq!(fixture.step(RETENTION_CHECK), []);
+    // The dropped segment's file stays until the next snapshot.
+    (fixture.context.progress.first_offset, fixture.context.segments[0].is_tiered) = (Offset(10), false);
+    assert!(!fixture.step(RETENTION_CHECK).iter().any(|effect| matches!(effect, Effect::ProposeDrop { .. })));
 }

@@ -139,6 +139,14 @@ impl SnapshotLeases {
         self.leases.values().any(|lease| lease.until > now && lease.shard == shard)
     }
 
+    /// Returns whether a lease covers any of the shard's records before `first`.
+    #[must_use]
+    pub fn has_lease_below(&self, now: Duration, shard: ShardId, first: Offset) -> bool {
+        self.leases.values().filter(|lease| lease.until > now && lease.shard == shard).any(|lease| {
+            lease.segments.iter().any(|(from, _)| *from < first) || lease.bundles.iter().any(|it| it.span.from < first)
+        })
+    }
+
     /// Returns the number of unexpired leases.
     #[must_use]
     pub fn active(&self, now: Duration) -> usize {
@@ -264,6 +272,15 @@ mod tests {
         leases.grant(now, NODE, LeasePurpose::Replica, ShardId(9), &snapshot).unwrap();
         assert!(leases.revoke_transfers(SHARD) && !leases.revoke_transfers(SHARD));
         assert_eq!((leases.renew(now, NODE, revoked, SHARD, ManifestFileId::Snapshot), leases.active(now)), (None, 2));
+    }
+
+    #[test]
+    fn a_backup_holds_the_dropped_segments_of_its_snapshot_until_it_ends() {
+        let (mut leases, now) = (SnapshotLeases::new(0), Duration::ZERO);
+        leases.grant(now, NODE, LeasePurpose::Backup, SHARD, &described(RaftIndex(5), &[meta(10, 19)])).unwrap();
+        assert_eq!([10, 20].map(|first| leases.has_lease_below(now, SHARD, Offset(first))), [false, true]);
+        leases.release_backup(NODE, SHARD);
+        assert!(!leases.has_lease_below(now, SHARD, Offset(20)));
     }
 
     #[test]

@@ -93,6 +93,13 @@ impl SegmentLifecycleContext for LifecycleReplicaContext<'_> {
         node_state.health().with(|health| health.is_blocked_by_full_disks(&voters))
     }
 
+    fn has_leased_garbage(&self) -> bool {
+        let ReplicaArguments { node_state, transfers, group, .. } = self.arguments;
+        let first = self.state_machine.map(StateMachine::first_offset).unwrap_or_default();
+        node_state.disk().check_space().is_err()
+            && transfers.leases().has_lease_below(transfers.now(), group.shard, first)
+    }
+
     fn has_memory_pressure(&self) -> bool {
         let (node_state, head_limits) = (&self.arguments.node_state, &self.arguments.settings.head_limits);
         let (heads, peers) =
