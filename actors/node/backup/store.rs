@@ -480,7 +480,11 @@ impl BackupStore {
     /// Marks a backup for deletion by moving its manifest to `retired/`. Its segments are kept for a grace period.
     pub async fn retire(&self, id: &str) -> Result<(), BackupStoreError> {
         let name = format!("{id}.json");
-        let bytes = self.get(BACKUPS, &name).await?;
+        let bytes = match self.get(BACKUPS, &name).await {
+            // It cannot be decrypted. Any other damaged manifest keeps its segments just as long.
+            Err(BackupStoreError::Content { .. }) => Bytes::from_static(b"damaged\n"),
+            read => read?,
+        };
         // Only its manifest says which cluster an older build has restored from.
         let restored: Vec<_> = self.restores().await?.into_iter().filter(|(backup, _)| backup == id).collect();
         if let Ok(manifest) = BackupManifest::decode(id, &bytes) {

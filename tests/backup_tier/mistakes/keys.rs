@@ -83,3 +83,14 @@ async fn a_repair_writes_nothing_to_a_tier_that_has_lost_its_key_ring() {
     let repair = ["tier", "repair", &tier, "--from", &backups, "--key-file", &key, "--node", &node];
     assert!(source.world.run_failing(&repair).await.contains("keyring/") && !lost.exists());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_encrypted_backup_with_a_damaged_manifest_can_be_deleted() {
+    let (source, key) = encrypted().await;
+    let ((id, _), backups) = (source.back_up(1, "backups").await, url(&source.path("backups")));
+    let manifest = source.path(&format!("backups/backups/{id}.json"));
+    flip_a_bit(&manifest);
+    source.world.run(&["backup", "delete", &backups, "--backup", &id, "-y", "--key-file", &key]).await;
+    assert!(!manifest.exists());
+    source.world.run(&["backup", "verify", &backups, "--key-file", &key]).await;
+}
