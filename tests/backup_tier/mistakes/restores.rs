@@ -650,3 +650,17 @@ async fn a_restore_that_is_stopped_among_its_settings_is_known_to_the_cluster() 
     let history: RestoreHistory = target.get_decoded(1, RESTORE_PROGRESS_PATH).await;
     assert_eq!(history.restores.len(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_says_when_the_age_of_its_target_discards_records() {
+    let source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    for (age, warns) in [("2d", true), ("4d", false)] {
+        let mut target = TestCluster::prepare_shards(1, 1, "", &format!("[retention]\nage = '{age}'\n"));
+        target.start_all().await;
+        let (from, node) = (url(&source.path("backups")), target.url(1));
+        let output = target.command(&["restore", "--from", &from, "--node", &node, "--other-retention"]).await;
+        let has_warned = String::from_utf8_lossy(&output.stderr).contains("hides and drops");
+        assert!(output.status.success() && has_warned == warns, "{output:?}");
+    }
+}

@@ -135,6 +135,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     if !args.other_retention {
         retention::await_same(&nodes, &manifest).await?;
     }
+    retention::warn_of_expired(&store, &manifest, report.retention.as_ref()).await;
     let target = RestoreTarget { client, cluster, backup: manifest.id.clone() };
     ensure!(
         saved.as_ref().is_none_or(|saved| saved.groups.is_empty()) || target.history().await?.is_some(),

@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use millpond_actors::backup::store::BackupStore;
+use millpond_actors::runtime::timestamp::parse_duration;
 use millpond_api::backup::{BackupReport, RetentionReport, RetentionRuleReport};
 use millpond_core::backup::{BackupManifest, BackupRetention, BackupRetentionRule};
+use millpond_core::time::{nanos, to_rfc3339};
 use tokio::time::sleep;
 
-use crate::commands::{NodesArgs, fetch_json};
+use crate::commands::{NodesArgs, fetch_json, now};
 
 /// How long the cluster's retention limits may lag behind a reload.
 const RETENTION_SETTLES_WITHIN: Duration = Duration::from_secs(3);
@@ -26,6 +29,23 @@ pub(super) async fn await_same(nodes: &NodesArgs, manifest: &BackupManifest) -> 
         ) {
             Err(_) if Instant::now() < deadline => sleep(RETENTION_SETTLES_WITHIN / 10).await,
             outcome => return outcome,
+        }
+    }
+}
+
+/// Warns if the target's `retention.age` discards records of the backup, as it does with all of one that is older than that.
+pub(super) async fn warn_of_expired(store: &BackupStore, manifest: &BackupManifest, target: Option<&RetentionReport>) {
+    let age = target.and_then(|target| target.age.as_deref());
+    let Some((age, duration)) = age.and_then(|age| Some((age, parse_duration(age).ok()?))) else { return };
+    let cutoff = now().saturating_sub(nanos(duration));
+    for page in manifest.shards.iter().filter_map(|shard| shard.pages().into_iter().next()) {
+        // The restore itself reports a list that cannot be read.
+        if store.page(page).await.is_ok_and(|segments| segments.iter().any(|segment| segment.earliest < cutoff)) {
+            return eprintln!(
+                "warning: with a `retention.age` of {age}, this cluster hides and drops the backup's records from before {:.0}. To read \
+                 them, restore into a new cluster with a longer age, and pass --other-retention",
+                to_rfc3339(cutoff)
+            );
         }
     }
 }
