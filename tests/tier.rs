@@ -281,7 +281,7 @@ async fn slow_listings_fail_neither_a_repair_nor_the_first_query_and_a_delete_sa
     tiered.restart_with(&tier_settings(&format!("{url}/edited"))).await;
     assert_eq!(tiered.explain(1, OLD).await.0, OLD_RECORDS);
     let (output, text) = millpond(&["delete", OLD, "--since", "30d", "--yes", "--node", &node], &[]).await;
-    assert!(output.status.success() && text.contains("the tier does not have the request yet"), "{text}");
+    assert!(output.status.success() && text.contains("has not published the request"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -87,7 +87,7 @@ impl Listing {
         let (base, ErasureProgress { done, mut waiting }) = match request.stage {
             DeleteStage::Hidden(_) if self.now < request.erase_at => {
                 let is_missing = self.is_published && self.reports.values().all(|report| report.described < *version);
-                let step = "the tier does not have the request yet, so a cluster that attaches it may miss it";
+                let step = "this cluster has not published the request to the tier yet, so an attachment may miss it";
                 return (0, Vec::from_iter(is_missing.then(|| step.to_owned())));
             }
             DeleteStage::Hidden(_) => (0, ErasureProgress::default()),
