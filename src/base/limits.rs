@@ -503,6 +503,14 @@ pub const RETENTION_BYTES_MIN: u64 = MIB as u64;
 pub const RETENTION_RULES_MAX: usize = 64;
 /// The interval at which a leader checks for expired data, in periods of the replica's timer (`TICKS_AT_ONCE` Raft ticks each).
 pub const RETENTION_TICKS: u64 = 5;
+/// For how long a shard on full disks waits for the next drop of one with older segments. A drop takes a second or two.
+pub const EARLY_DROP_PATIENCE: Duration = Duration::from_secs(10);
+/// For how long a replica's offer of its oldest segment counts. Each retention check renews it.
+pub const EARLY_DROP_OFFER_AGE: Duration = Duration::from_secs(3);
+/// The bytes whose drop must show in a disk's free space. Fewer are lost among other writes.
+pub const EARLY_DROP_MEASURABLE_BYTES: u64 = 1 << 20;
+/// The first pause after drops that made no room, and the factor for each further one. That allows five rounds in a day.
+pub const EARLY_DROP_BACKOFF: (Duration, u32) = (Duration::from_secs(3), 16);
 /// The delay before retrying to delete an expired file that another node was still fetching.
 pub const LEASED_RETRY: Duration = Duration::from_secs(30);
 /// The disk usage percentages at which a node warns and at which it refuses ingest. They leave space for a few minutes of sealing,

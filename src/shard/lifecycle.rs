@@ -18,6 +18,8 @@
 //! once the next seal writes a snapshot without them. The command is idempotent, so pending proposals are not tracked. Old
 //! idempotency keys are evicted the same way if they exceed their memory limit.
 
+mod early_drops;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +28,8 @@ use millpond_base::class::ErrorClass;
 use millpond_base::entry::SegmentMeta;
 use millpond_base::id::{Offset, RaftIndex};
 use millpond_base::{compaction, limits, mutant, retention};
+
+use self::early_drops::EarlyDrops;
 
 /// A replica's sealing, compaction and retention settings.
 #[derive(Clone, Debug)]
@@ -65,8 +69,10 @@ pub trait SegmentLifecycleContext {
     fn has_disk_space(&self) -> bool;
     /// Returns true if full disks alone keep the shard from storing records on a majority.
     fn is_blocked_by_full_disks(&self) -> bool;
-    /// Returns true if this node's disk is full, and a backup or a transfer keeps dropped segments on it.
-    fn has_leased_garbage(&self) -> bool;
+    /// Returns the free bytes of this node's disk.
+    fn free_bytes(&self) -> u64;
+    /// Returns the lowest timestamp in a recent [`Effect::OfferOldest`] of this node's replicas.
+    fn oldest_offer(&self) -> Option<i64>;
     /// Returns true if any node with a replica of the shard is short of memory for unsealed records.
     fn has_memory_pressure(&self) -> bool;
     /// Returns true if the replica is fetching a snapshot or waiting to fetch one.
@@ -181,6 +187,8 @@ pub enum Effect {
     ProposeSeal { hold: RaftIndex, compaction: Option<(Offset, Offset)> },
     /// Propose to drop the records below this offset.
     ProposeDrop { below: Offset },
+    /// Tell the node's other replicas the newest timestamp in the segment that this shard would drop early.
+    OfferOldest(i64),
     /// Propose to evict all but the newest `keep` idempotency keys.
     ProposeKeyEviction { keep: u64 },
     /// Capture the metadata group's current state and queue it to be written as a snapshot.
@@ -233,6 +241,7 @@ pub struct SegmentLifecycle {
     /// The shard's next offset when it last changed, and the uptime at that point. Used to detect an idle shard.
     last_growth: (Offset, Duration),
     force_trim: bool,
+    early_drops: EarlyDrops,
 }
 
 impl SegmentLifecycle {
@@ -245,6 +254,7 @@ impl SegmentLifecycle {
             compact_after: Duration::ZERO,
             last_growth: (Offset(0), Duration::ZERO),
             force_trim: false,
+            early_drops: EarlyDrops::default(),
         }
     }
 
@@ -253,9 +263,10 @@ impl SegmentLifecycle {
         self.options = options;
     }
 
-    /// Replaces the shard's size limit, which follows the sizes of the other shards in its family.
-    pub fn set_shard_bytes(&mut self, bytes: u64) {
-        Arc::make_mut(&mut self.options.retention).shard_bytes = Some(bytes);
+    /// Replaces the shard's size limits, in force and wanted, which follow the sizes of the other shards in its family.
+    pub fn set_shard_bytes(&mut self, [in_force, wanted]: [Option<u64>; 2]) {
+        Arc::make_mut(&mut self.options.retention).shard_bytes = in_force;
+        self.options.wanted_retention.shard_bytes = wanted;
     }
 
     /// Returns true if a worker is writing to the replica's directory.
@@ -353,20 +364,22 @@ impl SegmentLifecycle {
         if !tick.is_multiple_of(limits::RETENTION_TICKS) || compacting {
             return;
         }
+        let hidden = self.oldest_hidden(context);
+        out.extend(hidden.map(|segment| Effect::OfferOldest(segment.max_timestamp)));
+        if hidden.is_none() {
+            self.early_drops = EarlyDrops::default();
+        }
         let Some(progress) = leader_progress(context) else { return };
         let segments = context.segments();
         if let Some(below) = progress.expired_below(&self.options.retention, &segments, context.removal_time()) {
             return out.push(Effect::ProposeDrop { below });
         }
-        // One segment at a time, and only once the last has freed its space, so that no more is lost than the disk needs.
-        if context.is_blocked_by_full_disks()
-            && !progress.has_expired_files(&segments)
-            && !context.has_leased_garbage()
-            && progress.expired_below(&self.options.wanted_retention, &segments, context.wall_clock()).is_some()
-            && let Some(oldest) = segments.iter().find(|segment| segment.meta.to >= progress.first_offset)
-            && !oldest.is_tiered
-        {
-            out.push(Effect::ProposeDrop { below: Offset(oldest.meta.to.0 + 1) });
+        // One segment at a time, so that no more is lost than the disk needs.
+        if let Some(segment) = hidden.filter(|_| !progress.has_expired_files(&segments)) {
+            let oldest = context.oldest_offer().unwrap_or(segment.max_timestamp);
+            if self.early_drops.admit(&segment, oldest, context.free_bytes(), context.uptime()) {
+                out.push(Effect::ProposeDrop { below: Offset(segment.to.0 + 1) });
+            }
         }
         if progress.has_unsaved_control
             || progress.needs_seal_to_delete(&segments)
@@ -374,6 +387,17 @@ impl SegmentLifecycle {
         {
             self.request_seal(context, out);
         }
+    }
+
+    /// Returns the shard's oldest segment if full disks stop writes, it is local, and the node's settings would drop it.
+    fn oldest_hidden(&self, context: &dyn SegmentLifecycleContext) -> Option<SegmentMeta> {
+        if !self.options.wanted_retention.drops() || !context.is_blocked_by_full_disks() {
+            return None;
+        }
+        let (progress, segments) = (context.progress()?, context.segments());
+        progress.expired_below(&self.options.wanted_retention, &segments, context.wall_clock())?;
+        let oldest = segments.iter().find(|segment| segment.meta.to >= progress.first_offset)?;
+        (!oldest.is_tiered).then_some(oldest.meta)
     }
 
     /// Returns the offset range of the segments that a seal proposed now should compact, if any.

@@ -151,9 +151,10 @@ impl Snapshotter {
         if matches!(left, Ok(0)) {
             return;
         }
-        // A lease outlasts its transfer, and this node stores nothing until it has room.
+        // A lease outlasts its transfer, and this node stores nothing until it has room. A backup yields only once writes have stopped.
+        let is_blocked = context.state.is_blocked_by_full_disks(shard);
         let is_revoked =
-            context.state.disk().check_space().is_err() && context.transfers.leases().revoke_transfers(shard);
+            context.state.disk().check_space().is_err() && context.transfers.leases().revoke(shard, is_blocked);
         let delay = if is_revoked { Duration::ZERO } else { limits::LEASED_RETRY };
         let waiting = self.retry.take().filter(|(_, timer)| !timer.is_finished());
         let obsolete = waiting.into_iter().fold(obsolete, |obsolete, (waiting, timer)| {

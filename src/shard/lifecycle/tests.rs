@@ -21,7 +21,6 @@ struct FakeContext {
     segments: Vec<SegmentStatus>,
     disk_space: bool,
     is_blocked_by_full_disks: bool,
-    has_leased_garbage: bool,
     memory_pressure: bool,
     transfer: bool,
     keys_to_keep: Option<u64>,
@@ -51,8 +50,11 @@ impl SegmentLifecycleContext for FakeContext {
     fn is_blocked_by_full_disks(&self) -> bool {
         self.is_blocked_by_full_disks
     }
-    fn has_leased_garbage(&self) -> bool {
-        self.has_leased_garbage
+    fn free_bytes(&self) -> u64 {
+        0
+    }
+    fn oldest_offer(&self) -> Option<i64> {
+        None
     }
     fn has_disk_space(&self) -> bool {
         self.disk_space
@@ -111,7 +113,6 @@ impl Fixture {
             segments: Vec::new(),
             disk_space: true,
             is_blocked_by_full_disks: false,
-            has_leased_garbage: false,
             memory_pressure: false,
             transfer: false,
             keys_to_keep: None,
@@ -499,13 +500,11 @@ fn a_pending_retention_drops_one_local_segment_at_a_time_and_only_if_full_disks_
     fixture.context.disk_space = false;
     assert_eq!(fixture.step(RETENTION_CHECK), []);
     fixture.context.is_blocked_by_full_disks = true;
-    assert_eq!(fixture.step(RETENTION_CHECK), [Effect::ProposeDrop { below: Offset(10) }]);
-    fixture.context.has_leased_garbage = true;
-    assert_eq!(fixture.step(RETENTION_CHECK), []);
-    fixture.context.has_leased_garbage = false;
-    fixture.context.segments[0].is_tiered = true;
-    assert_eq!(fixture.step(RETENTION_CHECK), []);
+    assert_eq!(fixture.step(RETENTION_CHECK), [Effect::OfferOldest(0)]);
+    assert_eq!(fixture.step(RETENTION_CHECK), [Effect::OfferOldest(0), Effect::ProposeDrop { below: Offset(10) }]);
     // The dropped segment's file stays until the next snapshot.
-    (fixture.context.progress.first_offset, fixture.context.segments[0].is_tiered) = (Offset(10), false);
+    fixture.context.progress.first_offset = Offset(10);
     assert!(!fixture.step(RETENTION_CHECK).iter().any(|effect| matches!(effect, Effect::ProposeDrop { .. })));
+    (fixture.context.progress.first_offset, fixture.context.segments[0].is_tiered) = (Offset(0), true);
+    assert_eq!(fixture.step(RETENTION_CHECK), []);
 }

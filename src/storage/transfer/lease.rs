@@ -111,10 +111,11 @@ impl SnapshotLeases {
             .retain(|_, lease| (lease.holder, lease.purpose, lease.shard) != (holder, LeasePurpose::Backup, shard));
     }
 
-    /// Ends the leases of a shard's transfers to other replicas, which go on with the newest snapshot. Returns false if there were none.
-    pub fn revoke_transfers(&mut self, shard: ShardId) -> bool {
+    /// Ends the leases of a shard's transfers to other replicas, and optionally of its backups. Both go on with the newest snapshot.
+    /// Returns false if there were none.
+    pub fn revoke(&mut self, shard: ShardId, with_backups: bool) -> bool {
         let before = self.leases.len();
-        self.leases.retain(|_, lease| (lease.purpose, lease.shard) != (LeasePurpose::Replica, shard));
+        self.leases.retain(|_, lease| lease.shard != shard || lease.purpose == LeasePurpose::Backup && !with_backups);
         self.leases.len() < before
     }
 
@@ -137,14 +138,6 @@ impl SnapshotLeases {
     #[must_use]
     pub fn has_lease_on(&self, now: Duration, shard: ShardId) -> bool {
         self.leases.values().any(|lease| lease.until > now && lease.shard == shard)
-    }
-
-    /// Returns whether a lease covers any of the shard's records before `first`.
-    #[must_use]
-    pub fn has_lease_below(&self, now: Duration, shard: ShardId, first: Offset) -> bool {
-        self.leases.values().filter(|lease| lease.until > now && lease.shard == shard).any(|lease| {
-            lease.segments.iter().any(|(from, _)| *from < first) || lease.bundles.iter().any(|it| it.span.from < first)
-        })
     }
 
     /// Returns the number of unexpired leases.
@@ -265,22 +258,14 @@ mod tests {
     }
 
     #[test]
-    fn revoking_the_transfers_of_a_shard_spares_its_backup_and_other_shards() {
+    fn revoking_the_transfers_of_a_shard_spares_other_shards_and_by_default_its_backup() {
         let (mut leases, now, snapshot) = (SnapshotLeases::new(0), Duration::ZERO, described(RaftIndex(5), &[]));
         let revoked = leases.grant(now, NODE, LeasePurpose::Replica, SHARD, &snapshot).unwrap();
         leases.grant(now, NODE, LeasePurpose::Backup, SHARD, &snapshot).unwrap();
         leases.grant(now, NODE, LeasePurpose::Replica, ShardId(9), &snapshot).unwrap();
-        assert!(leases.revoke_transfers(SHARD) && !leases.revoke_transfers(SHARD));
+        assert!(leases.revoke(SHARD, false) && !leases.revoke(SHARD, false));
         assert_eq!((leases.renew(now, NODE, revoked, SHARD, ManifestFileId::Snapshot), leases.active(now)), (None, 2));
-    }
-
-    #[test]
-    fn a_backup_holds_the_dropped_segments_of_its_snapshot_until_it_ends() {
-        let (mut leases, now) = (SnapshotLeases::new(0), Duration::ZERO);
-        leases.grant(now, NODE, LeasePurpose::Backup, SHARD, &described(RaftIndex(5), &[meta(10, 19)])).unwrap();
-        assert_eq!([10, 20].map(|first| leases.has_lease_below(now, SHARD, Offset(first))), [false, true]);
-        leases.release_backup(NODE, SHARD);
-        assert!(!leases.has_lease_below(now, SHARD, Offset(20)));
+        assert_eq!((leases.revoke(SHARD, true), leases.active(now)), (true, 1));
     }
 
     #[test]

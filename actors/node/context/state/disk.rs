@@ -1,6 +1,9 @@
 //! Disk usage of this node, and whether it allows ingest.
 
+use std::collections::BTreeMap;
+
 use millpond_api::status::{DiskUsage, DiskWatermark};
+use millpond_core::id::ShardId;
 use millpond_core::limits;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -22,6 +25,8 @@ pub struct DiskState {
     usage: watch::Sender<DiskUsage>,
     /// When a seal last failed for lack of space.
     seal_failed: watch::Sender<Option<Instant>>,
+    /// The timestamp of the segment that each shard would drop early to make room, and when its replica last said so.
+    offers: watch::Sender<BTreeMap<ShardId, (i64, Instant)>>,
 }
 
 impl DiskState {
@@ -32,6 +37,15 @@ impl DiskState {
     /// Counts the disk as full until just after the seal's next attempt. Under a quota, neither the usage nor the preallocated WAL shows that.
     pub fn note_failed_seal(&self) {
         self.seal_failed.send_replace(Some(Instant::now()));
+    }
+
+    pub(crate) fn offer(&self, shard: ShardId, timestamp: i64) {
+        self.offers.send_modify(|offers| offers.extend([(shard, (timestamp, Instant::now()))]));
+    }
+
+    pub(crate) fn oldest_offer(&self) -> Option<i64> {
+        let offers = self.offers.borrow();
+        offers.values().filter(|(_, at)| at.elapsed() < limits::EARLY_DROP_OFFER_AGE).map(|(oldest, _)| *oldest).min()
     }
 
     pub fn usage(&self) -> DiskUsage {

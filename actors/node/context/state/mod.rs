@@ -274,6 +274,12 @@ impl NodeState {
         Ok(())
     }
 
+    /// Returns true if full disks alone keep a shard from storing records on a majority.
+    pub(crate) fn is_blocked_by_full_disks(&self, shard: ShardId) -> bool {
+        let voters = self.voters(shard);
+        self.health().with(|health| health.is_blocked_by_full_disks(&voters))
+    }
+
     /// Fails until this node has the shard map. After a restart, peers may name the leaders before it has replayed the metadata log.
     pub(crate) fn check_placed(&self) -> Result<(), &'static str> {
         let is_placed = self.cluster().current().is_placed();

@@ -416,11 +416,15 @@ impl ReplicaActor {
         if self.state_machine.as_ref().is_some_and(|state_machine| state_machine.has_too_many_claims()) {
             self.step_lifecycle(LifecycleEvent::SealRequested { force_trim: false })?;
         }
-        if let Some(budget) = self.arguments.settings.retention.shard_bytes.filter(|_| self.ingests())
+        let settings = &self.arguments.settings;
+        let budgets = [settings.retention.shard_bytes, settings.wanted_retention.shard_bytes];
+        if budgets != [None; 2]
+            && self.ingests()
             && let Some(state_machine) = &self.state_machine
         {
             let others = self.arguments.node_state.shards().retained_by_family(self.arguments.group.shard);
-            self.lifecycle.set_shard_bytes(shared_limit(budget, state_machine.retained_segments(), &others));
+            let share = |budget| shared_limit(budget, state_machine.retained_segments(), &others);
+            self.lifecycle.set_shard_bytes(budgets.map(|budget| budget.map(share)));
         }
         self.step_lifecycle(LifecycleEvent::RetentionCheck { tick })?;
         self.step_lifecycle(LifecycleEvent::KeyCheck { tick })?;

@@ -88,16 +88,15 @@ impl SegmentLifecycleContext for LifecycleReplicaContext<'_> {
     }
 
     fn is_blocked_by_full_disks(&self) -> bool {
-        let node_state = &self.arguments.node_state;
-        let voters = node_state.voters(self.arguments.group.shard);
-        node_state.health().with(|health| health.is_blocked_by_full_disks(&voters))
+        self.arguments.node_state.is_blocked_by_full_disks(self.arguments.group.shard)
     }
 
-    fn has_leased_garbage(&self) -> bool {
-        let ReplicaArguments { node_state, transfers, group, .. } = self.arguments;
-        let first = self.state_machine.map(StateMachine::first_offset).unwrap_or_default();
-        node_state.disk().check_space().is_err()
-            && transfers.leases().has_lease_below(transfers.now(), group.shard, first)
+    fn free_bytes(&self) -> u64 {
+        self.arguments.node_state.disk().usage().free_bytes
+    }
+
+    fn oldest_offer(&self) -> Option<i64> {
+        self.arguments.node_state.disk().oldest_offer()
     }
 
     fn has_memory_pressure(&self) -> bool {
@@ -157,6 +156,9 @@ impl ReplicaActor {
             Effect::ProposeDrop { below } => {
                 let ticket = self.next_ticket();
                 self.propose_command(ticket, Command::encode_drop(below))?;
+            }
+            Effect::OfferOldest(timestamp) => {
+                self.arguments.node_state.disk().offer(self.arguments.group.shard, timestamp)
             }
             Effect::ProposeKeyEviction { keep } => {
                 let ticket = self.next_ticket();

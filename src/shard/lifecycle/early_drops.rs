@@ -1,0 +1,97 @@
+//! Paces the drops by a retention that still waits, while full disks stop writes. It may be a mistake, so a segment goes only if it is
+//! among the node's oldest, and if earlier drops have made room. They make none while a file system snapshot keeps the blocks.
+
+use std::time::Duration;
+
+use millpond_base::entry::SegmentMeta;
+use millpond_base::id::Offset;
+use millpond_base::limits;
+use millpond_base::time::nanos;
+
+/// The early drops of one shard, since full disks last began to stop its writes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct EarlyDrops {
+    /// The timestamp of the node's oldest segment that may go, and the uptime at which that last changed.
+    oldest: Option<(i64, Duration)>,
+    /// The end of the last dropped segment, and the uptime of its drop.
+    last: Option<(Offset, Duration)>,
+    /// The bytes whose drop has yet to show on the disk, and its free bytes before them.
+    unproven: Option<(u64, u64)>,
+    /// How many times in a row that never showed.
+    failures: u32,
+}
+
+impl EarlyDrops {
+    /// Returns true if `segment` is to go now. `oldest` is the lowest timestamp that the node's replicas have offered.
+    pub(super) fn admit(&mut self, segment: &SegmentMeta, oldest: i64, free: u64, now: Duration) -> bool {
+        // The last proposal may have been lost.
+        if self.last.is_some_and(|(to, _)| to == segment.to) {
+            return true;
+        }
+        if !self.is_next(segment, oldest, now) || !self.has_made_room(free, now) {
+            return false;
+        }
+        self.unproven.get_or_insert((0, free)).0 += segment.bytes;
+        self.last = Some((segment.to, now));
+        true
+    }
+
+    /// The first check only gives the other replicas time for their offers. An older shard that is stuck holds up no other for long.
+    fn is_next(&mut self, segment: &SegmentMeta, oldest: i64, now: Duration) -> bool {
+        let since = self.oldest.filter(|(known, _)| *known == oldest).map_or(now, |(_, since)| since);
+        self.oldest.replace((oldest, since)).is_some()
+            && (segment.max_timestamp <= oldest.saturating_add(nanos(limits::COMPACTION_WINDOW))
+                || now >= since + limits::EARLY_DROP_PATIENCE)
+    }
+
+    /// Other writes may hide the gain, so a failure only delays the next drop, by more each time.
+    fn has_made_room(&mut self, free: u64, now: Duration) -> bool {
+        let Some(((bytes, before), (_, at))) = self.unproven.zip(self.last) else { return true };
+        if bytes < limits::EARLY_DROP_MEASURABLE_BYTES {
+            return true;
+        }
+        let (first, factor) = limits::EARLY_DROP_BACKOFF;
+        if free.saturating_sub(before) >= bytes / 2 {
+            self.failures = 0;
+        } else if now >= at + first * factor.saturating_pow(self.failures) {
+            self.failures += 1;
+        } else {
+            return false;
+        }
+        self.unproven = None;
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BYTES: u64 = limits::EARLY_DROP_MEASURABLE_BYTES;
+
+    fn segment(day: u64) -> SegmentMeta {
+        let (from, max_timestamp) = (Offset(day), nanos(limits::COMPACTION_WINDOW) * i64::try_from(day).unwrap());
+        SegmentMeta { from, to: from, bytes: BYTES, hash: 0, digest: 0, min_timestamp: 0, max_timestamp, raw_bytes: 0 }
+    }
+
+    #[test]
+    fn drops_that_make_no_room_become_rare() {
+        for (gain, expected) in [(BYTES, 3_599), (0, 4)] {
+            let (mut drops, mut dropped) = (EarlyDrops::default(), 0);
+            for now in (0..3_600).map(Duration::from_secs) {
+                let next = segment(dropped);
+                dropped += u64::from(drops.admit(&next, next.max_timestamp, dropped * gain, now));
+            }
+            assert_eq!(dropped, expected);
+        }
+    }
+
+    #[test]
+    fn a_recent_segment_waits_for_as_long_as_older_ones_are_dropped_in_other_shards() {
+        let (mut drops, mut now) = (EarlyDrops::default(), Duration::ZERO);
+        for (oldest, goes) in [(0, false), (1, false), (2, false), (2, true)] {
+            assert_eq!(drops.admit(&segment(9), segment(oldest).max_timestamp, 0, now), goes);
+            now += limits::EARLY_DROP_PATIENCE;
+        }
+    }
+}
