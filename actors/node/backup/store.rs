@@ -13,7 +13,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use millpond_core::backup::{
     BackupAccess, BackupError, BackupListEntry, BackupManifest, BackupSegmentEntry, Lineage, RestoreProgress,
-    SavedDelete, SegmentPage, StoredObject, Succession, manifest_id,
+    SavedDelete, SegmentPage, StoredObject, Succession, is_retired_manifest_held, manifest_id,
 };
 use millpond_core::class::ErrorClass;
 use millpond_core::cluster::Recovery;
@@ -481,8 +481,13 @@ impl BackupStore {
     pub async fn retire(&self, id: &str) -> Result<(), BackupStoreError> {
         let name = format!("{id}.json");
         let bytes = match self.get(BACKUPS, &name).await {
-            // It cannot be decrypted. Any other damaged manifest keeps its segments just as long.
-            Err(BackupStoreError::Content { .. }) => Bytes::from_static(b"damaged\n"),
+            // It cannot be decrypted, perhaps because it was copied from `retired/` by hand. A damaged one there keeps all segments.
+            Err(BackupStoreError::Content { .. }) => match self.get(RETIRED, &name).await {
+                Err(BackupStoreError::Missing { .. } | BackupStoreError::Content { .. }) => {
+                    Bytes::from_static(b"damaged\n")
+                }
+                intact => intact?,
+            },
             read => read?,
         };
         // Only its manifest says which cluster an older build has restored from.
@@ -494,6 +499,17 @@ impl BackupStore {
         }
         self.put_as_is(RETIRED, &name, bytes).await?;
         self.remove(BACKUPS, &name).await
+    }
+
+    /// Makes a retired backup live again. Returns false if it never finished, or if its segments may be gone.
+    pub async fn revive(&self, id: &str, now: i64) -> Result<bool, BackupStoreError> {
+        let is_held = self.retired(now).await?.remove(id).is_some_and(is_retired_manifest_held);
+        if !is_held || self.retired_manifest(id).await?.shards.is_empty() {
+            return Ok(false);
+        }
+        // The retired manifest stays, because a cleanup may have listed the live ones already.
+        let name = format!("{id}.json");
+        self.put_as_is(BACKUPS, &name, self.get(RETIRED, &name).await?).await.map(|()| true)
     }
 
     /// Deletes the manifest of an expired backup from `retired/`.

@@ -85,12 +85,21 @@ async fn a_repair_writes_nothing_to_a_tier_that_has_lost_its_key_ring() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_encrypted_backup_with_a_damaged_manifest_can_be_deleted() {
+async fn an_encrypted_backup_can_be_brought_back_and_can_be_deleted_despite_a_damaged_manifest() {
     let (source, key) = encrypted().await;
     let ((id, _), backups) = (source.back_up(1, "backups").await, url(&source.path("backups")));
     let manifest = source.path(&format!("backups/backups/{id}.json"));
+    let retired = source.path(&format!("backups/retired/{id}.json"));
+    let delete = ["backup", "delete", &backups, "--backup", &id, "-y", "--key-file", &key];
+    source.world.run(&delete).await;
+    // An object cannot be decrypted under another name.
+    fs::copy(&retired, &manifest).unwrap();
+    source.world.run(&delete).await;
+    source.world.run(&[&delete[..], &["--undo"]].concat()).await;
+    source.world.run(&["backup", "verify", &backups, "--backup", &id, "--key-file", &key]).await;
+    fs::remove_file(retired).unwrap();
     flip_a_bit(&manifest);
-    source.world.run(&["backup", "delete", &backups, "--backup", &id, "-y", "--key-file", &key]).await;
+    source.world.run(&delete).await;
     assert!(!manifest.exists());
     source.world.run(&["backup", "verify", &backups, "--key-file", &key]).await;
 }

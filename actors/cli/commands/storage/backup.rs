@@ -125,6 +125,9 @@ enum Command {
         /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
+        /// Bring back a backup that was deleted or has expired in the last seven days
+        #[arg(long)]
+        undo: bool,
         #[command(flatten)]
         key: KeyFileArgs,
     },
@@ -166,7 +169,8 @@ pub(crate) fn store_argument(text: &str) -> Result<BackupStoreUrl, String> {
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     match args.command {
         Command::Run { url, full, nodes } => create_backup(url, full, &nodes).await,
-        Command::Delete { url, backup, yes, key } => delete(&key.open(&url)?, &url, &backup, yes).await,
+        Command::Delete { url, backup, undo: true, key, .. } => undo_delete(&key.open(&url)?, &url, &backup).await,
+        Command::Delete { url, backup, undo: false, yes, key } => delete(&key.open(&url)?, &url, &backup, yes).await,
         Command::List { url, json, key } => list(&key.open(&url)?, &url, json).await,
         Command::Verify { url, backup, key } => verify(&key.open(&url)?, &url, backup).await,
         Command::Forget { url, nodes } => forget(&url, &nodes).await,
@@ -184,6 +188,14 @@ async fn delete(store: &BackupStore, url: &BackupStoreUrl, id: &str, yes: bool) 
     )?;
     store.retire(id).await?;
     say!("deleted backup {id}; the first backup after seven days frees its space")?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn undo_delete(store: &BackupStore, url: &BackupStoreUrl, id: &str) -> Result<ExitCode> {
+    if !store.revive(id, crate::commands::now()).await? {
+        bail!("{url} has no complete backup {id} that was deleted in the last seven days");
+    }
+    say!("brought back backup {id}; a schedule deletes it again unless it is among the newest `backup.keep`")?;
     Ok(ExitCode::SUCCESS)
 }
 
