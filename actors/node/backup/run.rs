@@ -237,10 +237,10 @@ pub(super) async fn run(
         Ok(manifest)
     };
     let outcome = tokio::time::timeout(limits::BACKUP_RUN_MAX, making).await.unwrap_or(Err(BackupRunError::TimedOut));
-    let has_orphans = outcome.is_err() && may_have_uploaded;
+    let withdrawal = withdraw(context, store, &job, outcome.is_err() && may_have_uploaded);
     if is_announced
-        && let Ok(Err(error)) =
-            tokio::time::timeout(limits::BACKUP_HOLDERS_DEADLINE, withdraw(context, store, &job, has_orphans)).await
+        && let Some(Err(error)) =
+            locations::unless_silent(&context.config(), &job.url, limits::BACKUP_HOLDERS_DEADLINE, withdrawal).await
     {
         tracing::warn!(%error, "cannot remove the announcement of a backup; the next backup will retry");
     }
