@@ -21,6 +21,7 @@ use super::{Outcome, backup_claims, hidden_deletes, rollback};
 use crate::backup::deletes::horizons;
 use crate::backup::locations::{self, BackupLocation};
 use crate::backup::peer;
+use crate::backup::store::BackupStoreError;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::fence_all;
 use crate::runtime::env::store::{ObjectStore, StoreErrorKind};
@@ -50,6 +51,17 @@ fn check_mounted(is_empty: bool, request: &AdoptRequest) -> Outcome {
          --accept-data-loss",
         request.url
     )))
+}
+
+/// Fails for a damaged delete request, whose records would stay visible, unless that is accepted.
+fn readable(saved: Vec<Result<SavedDelete, BackupStoreError>>, request: &AdoptRequest) -> Outcome<Vec<SavedDelete>> {
+    if let Some(why) = saved.iter().find_map(|it| it.as_ref().err()).filter(|_| !request.accept_data_loss) {
+        return Err(Refused(format!(
+            "a delete request cannot be read: {why}. Replace that object from a copy of the store. Or pass --accept-data-loss, and \
+             repeat the request unless this cluster has it"
+        )));
+    }
+    Ok(saved.into_iter().flatten().collect())
 }
 
 /// Fails for a damaged description, unless its loss is accepted.
@@ -363,10 +375,10 @@ impl StorageHandle {
             is_known |= matches!(checked, Err(OwnershipError::NotOwned { .. }));
             // The attachment may have been unable to read this store.
             if let Some(attached) = cluster.catalogue().recoveries()?.pop().filter(Recovery::is_attachment) {
-                let saved = store.deletes_concerning(attached.predecessor).await?;
-                self.take_over(saved.into_iter().flatten().filter(|it| it.cluster != id.0).collect(), request).await?;
+                let saved = readable(store.deletes_concerning(attached.predecessor).await?, request)?;
+                self.take_over(saved.into_iter().filter(|it| it.cluster != id.0).collect(), request).await?;
             }
-            let saved: Vec<_> = store.saved_deletes(id).await?.into_iter().flatten().collect();
+            let saved = readable(store.saved_deletes(id).await?, request)?;
             for ignored in self.take_over(saved.clone(), request).await? {
                 store.remove_saved_delete(id, &ignored.id).await?;
             }

@@ -129,6 +129,11 @@ async fn a_rolled_back_cluster_adopts_a_store_only_with_a_decision_on_the_delete
     let [tier, backups] = ["tier", "backups"].map(|name| url(&source.path(name)));
     source.assert_refused(&["adopt", &tier], &request).await;
     source.assert_refused(&["adopt", &backups], &request).await;
+    let saved = files(&source.path("backups/deletes"), ".json").remove(0);
+    let intact = fs::read(&saved).unwrap();
+    fs::write(&saved, &intact[..intact.len() / 2]).unwrap();
+    source.assert_refused(&["adopt", &backups, "--later-deletes", "apply"], "cannot be read").await;
+    fs::write(&saved, intact).unwrap();
 
     source.change_store(&["adopt", &backups, "--later-deletes", "ignore"]).await.unwrap();
     assert_eq!(source.restore(&id).await.0, original);
