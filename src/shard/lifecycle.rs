@@ -366,7 +366,7 @@ impl SegmentLifecycle {
         }
         let hidden = self.oldest_hidden(context);
         out.extend(hidden.map(|segment| Effect::OfferOldest(segment.max_timestamp)));
-        if hidden.is_none() {
+        if !context.is_blocked_by_full_disks() {
             self.early_drops = EarlyDrops::default();
         }
         let Some(progress) = leader_progress(context) else { return };
