@@ -69,8 +69,8 @@ pub trait SegmentLifecycleContext {
     fn has_disk_space(&self) -> bool;
     /// Returns true if full disks alone keep the shard from storing records on a majority.
     fn is_blocked_by_full_disks(&self) -> bool;
-    /// Returns the free bytes of this node's disk.
-    fn free_bytes(&self) -> u64;
+    /// Returns the free bytes of this node's disk, if it is full.
+    fn free_bytes(&self) -> Option<u64>;
     /// Returns the lowest timestamp in a recent [`Effect::OfferOldest`] of this node's replicas.
     fn oldest_offer(&self) -> Option<i64>;
     /// Returns true if any node with a replica of the shard is short of memory for unsealed records.

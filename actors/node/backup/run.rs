@@ -381,6 +381,10 @@ impl ShardBackup<'_> {
                 Ok(entry) => return Ok(entry),
                 Err(ShardBackupError::Fatal(error)) => return Err(error),
                 Err(ShardBackupError::Retry(reason)) => why = reason,
+                // Full disks revoke the lease.
+                Err(ShardBackupError::Damaged(reason)) if self.context.state.is_blocked_by_full_disks(shard) => {
+                    why = reason
+                }
                 Err(ShardBackupError::Damaged(reason)) => {
                     (why, damaged) = (reason, damaged + 1);
                     if damaged == limits::BACKUP_DAMAGED_ATTEMPTS {

@@ -22,16 +22,19 @@ pub(super) struct EarlyDrops {
 }
 
 impl EarlyDrops {
-    /// Returns true if `segment` is to go now. `oldest` is the lowest timestamp that the node's replicas have offered.
-    pub(super) fn admit(&mut self, segment: &SegmentMeta, oldest: i64, free: u64, now: Duration) -> bool {
+    /// Returns true if `segment` is to go now. `oldest` is the lowest timestamp that the node's replicas have offered. `free` is `None`
+    /// if this node has room, because its disk then says nothing about the full ones.
+    pub(super) fn admit(&mut self, segment: &SegmentMeta, oldest: i64, free: Option<u64>, now: Duration) -> bool {
         // The last proposal may have been lost.
         if self.last.is_some_and(|(to, _)| to == segment.to) {
             return true;
         }
-        if !self.is_next(segment, oldest, now) || !self.has_made_room(free, now) {
+        if !self.is_next(segment, oldest, now) || free.is_some_and(|free| !self.has_made_room(free, now)) {
             return false;
         }
-        self.unproven.get_or_insert((0, free)).0 += segment.bytes;
+        if let Some(free) = free {
+            self.unproven.get_or_insert((0, free)).0 += segment.bytes;
+        }
         self.last = Some((segment.to, now));
         true
     }
@@ -76,11 +79,11 @@ mod tests {
 
     #[test]
     fn drops_that_make_no_room_become_rare() {
-        for (gain, expected) in [(BYTES, 3_599), (0, 4)] {
+        for (gain, expected) in [(Some(BYTES), 3_599), (None, 3_599), (Some(0), 4)] {
             let (mut drops, mut dropped) = (EarlyDrops::default(), 0);
             for now in (0..3_600).map(Duration::from_secs) {
                 let next = segment(dropped);
-                dropped += u64::from(drops.admit(&next, next.max_timestamp, dropped * gain, now));
+                dropped += u64::from(drops.admit(&next, next.max_timestamp, gain.map(|gain| dropped * gain), now));
             }
             assert_eq!(dropped, expected);
         }
@@ -90,7 +93,7 @@ mod tests {
     fn a_recent_segment_waits_for_as_long_as_older_ones_are_dropped_in_other_shards() {
         let (mut drops, mut now) = (EarlyDrops::default(), Duration::ZERO);
         for (oldest, goes) in [(0, false), (1, false), (2, false), (2, true)] {
-            assert_eq!(drops.admit(&segment(9), segment(oldest).max_timestamp, 0, now), goes);
+            assert_eq!(drops.admit(&segment(9), segment(oldest).max_timestamp, None, now), goes);
             now += limits::EARLY_DROP_PATIENCE;
         }
     }

@@ -50,8 +50,8 @@ impl SegmentLifecycleContext for FakeContext {
     fn is_blocked_by_full_disks(&self) -> bool {
         self.is_blocked_by_full_disks
     }
-    fn free_bytes(&self) -> u64 {
-        0
+    fn free_bytes(&self) -> Option<u64> {
+        None
     }
     fn oldest_offer(&self) -> Option<i64> {
         None

@@ -91,8 +91,9 @@ impl SegmentLifecycleContext for LifecycleReplicaContext<'_> {
         self.arguments.node_state.is_blocked_by_full_disks(self.arguments.group.shard)
     }
 
-    fn free_bytes(&self) -> u64 {
-        self.arguments.node_state.disk().usage().free_bytes
+    fn free_bytes(&self) -> Option<u64> {
+        let disk = self.arguments.node_state.disk();
+        disk.check_space().is_err().then(|| disk.usage().free_bytes)
     }
 
     fn oldest_offer(&self) -> Option<i64> {
