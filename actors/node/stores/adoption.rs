@@ -57,7 +57,7 @@ fn check_mounted(is_empty: bool, request: &AdoptRequest) -> Outcome {
 fn readable(saved: Vec<Result<SavedDelete, BackupStoreError>>, request: &AdoptRequest) -> Outcome<Vec<SavedDelete>> {
     if let Some(why) = saved.iter().find_map(|it| it.as_ref().err()).filter(|_| !request.accept_data_loss) {
         return Err(Refused(format!(
-            "a delete request cannot be read: {why}. Replace that object from a copy of the store. Or pass --accept-data-loss, and \
+            "a delete request cannot be read: {why}. Replace that object from a copy of the store. Or remove it, and \
              repeat the request unless this cluster has it"
         )));
     }

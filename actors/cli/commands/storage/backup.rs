@@ -188,6 +188,7 @@ async fn delete(store: &BackupStore, url: &BackupStoreUrl, id: &str, yes: bool) 
     )?;
     store.retire(id).await?;
     say!("deleted backup {id}; the first backup after seven days frees its space")?;
+    eprintln!("note: for seven days, the same command with --undo brings it back");
     Ok(ExitCode::SUCCESS)
 }
 
