@@ -84,7 +84,7 @@ pub(crate) async fn mark(
 }
 
 /// Stops saving delete requests in a store, until the next backup to it. Returns false if it is not recorded.
-pub async fn forget(context: &NodeContext, url: &BackupStoreUrl) -> Result<bool, OwnershipError> {
+pub(crate) async fn forget(context: &NodeContext, url: &BackupStoreUrl) -> Result<bool, OwnershipError> {
     let cluster = context.current_cluster().await?;
     // The store may be all that shows this cluster to be a copy.
     check_name(context, |_| false).await?;
@@ -125,7 +125,7 @@ pub(crate) fn foreign_writer(context: &NodeContext, url: &BackupStoreUrl) -> Res
 
 /// Makes whatever is at `url` a backup store of this cluster. It is marked at once for each node that has used it, because until then
 /// neither a copy of the cluster nor an empty mount point is refused. Other nodes accept it only if it is that of the schedule.
-pub async fn adopt(
+pub(crate) async fn adopt(
     context: &NodeContext,
     url: &BackupStoreUrl,
     store: Option<&BackupStore>,

@@ -4,6 +4,24 @@ use millpond_core::cluster::Marker;
 
 use super::*;
 
+impl Source {
+    /// Attaches the tier to another data directory while the cluster runs.
+    async fn attach_standby(&mut self) {
+        self.wait_until_attachable("40 records").await;
+        let standby = self.world.cluster.node(1).data.with_extension("old");
+        let attach = ["store", "attach", "--config", &self.world.path_of("node-1.toml"), "--data"];
+        self.world.run(&[&attach[..], &[standby.to_str().unwrap()]].concat()).await;
+    }
+
+    pub(super) async fn wait_for_description(&self, request: &str, is_named: bool) {
+        let holds = async || {
+            let found = containing(&self.path("tier"), request);
+            if found.is_empty() == is_named { Err(format!("{found:?}")) } else { Ok(()) }
+        };
+        wait_until("the tier describes the change", WAIT_TIMEOUT, holds).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_an_attached_cluster_cancels_no_longer_applies_to_the_old_backups() {
     let mut source = Source::start(1, "1h").await;

@@ -169,11 +169,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     restore_settings(&target, saved.as_ref(), limits, args.merge, &mut progress).await?;
     target.save_progress(&store, &progress).await?;
     if progress.finished {
-        let rest = describe_rest(&progress, saved.as_ref());
-        say!("backup {} was already restored into this cluster; {rest}", manifest.id)?;
-        if progress.lost > 0 {
-            eprintln!("warning: it gave up {} records; only a new cluster can get them", progress.lost);
-        }
+        report_finished(&progress, saved.as_ref())?;
         // The target's later requests have found the restored records.
         requests.target.retain(|saved| saved.request.created <= progress.updated);
         if let Some(missed) = requests.missed(&progress, &requests, args.later_deletes) {
@@ -197,6 +193,14 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     }
     finish(&store, &target, saved, progress, args.no_rules, args.tokens).await?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn report_finished(progress: &RestoreProgress, saved: Option<&BackupAccess>) -> Result<()> {
+    say!("backup {} was already restored into this cluster; {}", progress.backup, describe_rest(progress, saved))?;
+    if progress.lost > 0 {
+        eprintln!("warning: it gave up {} records; only a new cluster can get them", progress.lost);
+    }
+    Ok(())
 }
 
 /// Restores the rules and, if asked to, the tokens.
