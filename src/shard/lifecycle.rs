@@ -29,6 +29,7 @@ use millpond_base::entry::SegmentMeta;
 use millpond_base::id::{Offset, RaftIndex};
 use millpond_base::{compaction, limits, mutant, retention};
 
+pub use self::early_drops::DropOffer;
 use self::early_drops::EarlyDrops;
 
 /// A replica's sealing, compaction and retention settings.
@@ -71,8 +72,8 @@ pub trait SegmentLifecycleContext {
     fn is_blocked_by_full_disks(&self) -> bool;
     /// Returns the free bytes of this node's disk, if it is full.
     fn free_bytes(&self) -> Option<u64>;
-    /// Returns the lowest timestamp in a recent [`Effect::OfferOldest`] of this node's replicas.
-    fn oldest_offer(&self) -> Option<i64>;
+    /// Returns the lowest recent [`Effect::OfferOldest`] of this node's replicas.
+    fn oldest_offer(&self) -> Option<DropOffer>;
     /// Returns true if any node with a replica of the shard is short of memory for unsealed records.
     fn has_memory_pressure(&self) -> bool;
     /// Returns true if the replica is fetching a snapshot or waiting to fetch one.
@@ -187,8 +188,8 @@ pub enum Effect {
     ProposeSeal { hold: RaftIndex, compaction: Option<(Offset, Offset)> },
     /// Propose to drop the records below this offset.
     ProposeDrop { below: Offset },
-    /// Tell the node's other replicas the newest timestamp in the segment that this shard would drop early.
-    OfferOldest(i64),
+    /// Tell the node's other replicas what this shard would drop early.
+    OfferOldest(DropOffer),
     /// Propose to evict all but the newest `keep` idempotency keys.
     ProposeKeyEviction { keep: u64 },
     /// Capture the metadata group's current state and queue it to be written as a snapshot.
@@ -365,7 +366,7 @@ impl SegmentLifecycle {
             return;
         }
         let hidden = self.oldest_hidden(context);
-        out.extend(hidden.map(|segment| Effect::OfferOldest(segment.max_timestamp)));
+        out.extend(hidden.map(|segment| Effect::OfferOldest(self.early_drops.offer(&segment))));
         if !context.is_blocked_by_full_disks() {
             self.early_drops = EarlyDrops::default();
         }
@@ -376,7 +377,7 @@ impl SegmentLifecycle {
         }
         // One segment at a time, so that no more is lost than the disk needs.
         if let Some(segment) = hidden.filter(|_| !progress.has_expired_files(&segments)) {
-            let oldest = context.oldest_offer().unwrap_or(segment.max_timestamp);
+            let oldest = context.oldest_offer().unwrap_or(DropOffer::Segment(segment.max_timestamp));
             if self.early_drops.admit(&segment, oldest, context.free_bytes(), context.uptime()) {
                 out.push(Effect::ProposeDrop { below: Offset(segment.to.0 + 1) });
             }

@@ -8,28 +8,47 @@ use millpond_base::id::Offset;
 use millpond_base::limits;
 use millpond_base::time::nanos;
 
+/// What a replica tells the node's others. The lowest offer counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DropOffer {
+    /// Its drops have made no room, so theirs would not either.
+    Paused,
+    /// The newest timestamp in the segment that it would drop next.
+    Segment(i64),
+}
+
 /// The early drops of one shard, since full disks last began to stop its writes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct EarlyDrops {
-    /// The timestamp of the node's oldest segment that may go, and the uptime at which that last changed.
-    oldest: Option<(i64, Duration)>,
+    /// The node's lowest offer, and the uptime at which that last changed.
+    oldest: Option<(DropOffer, Duration)>,
     /// The end of the last dropped segment, and the uptime of its drop.
     last: Option<(Offset, Duration)>,
     /// The bytes whose drop has yet to show on the disk, and its free bytes before them.
     unproven: Option<(u64, u64)>,
     /// How many times in a row that never showed.
     failures: u32,
+    /// Whether that has held up a drop since the last offer.
+    is_paused: bool,
 }
 
 impl EarlyDrops {
-    /// Returns true if `segment` is to go now. `oldest` is the lowest timestamp that the node's replicas have offered. `free` is `None`
+    pub(super) fn offer(&mut self, segment: &SegmentMeta) -> DropOffer {
+        if std::mem::take(&mut self.is_paused) { DropOffer::Paused } else { DropOffer::Segment(segment.max_timestamp) }
+    }
+
+    /// Returns true if `segment` is to go now. `oldest` is the lowest offer of the node's replicas. `free` is `None`
     /// if this node has room, because its disk then says nothing about the full ones.
-    pub(super) fn admit(&mut self, segment: &SegmentMeta, oldest: i64, free: Option<u64>, now: Duration) -> bool {
+    pub(super) fn admit(&mut self, segment: &SegmentMeta, oldest: DropOffer, free: Option<u64>, now: Duration) -> bool {
         // The last proposal may have been lost.
         if self.last.is_some_and(|(to, _)| to == segment.to) {
             return true;
         }
-        if !self.is_next(segment, oldest, now) || free.is_some_and(|free| !self.has_made_room(free, now)) {
+        if free.is_some_and(|free| !self.has_made_room(free, now)) {
+            self.is_paused = self.failures > 0;
+            return false;
+        }
+        if !self.is_next(segment, oldest, now) {
             return false;
         }
         if let Some(free) = free {
@@ -40,9 +59,11 @@ impl EarlyDrops {
     }
 
     /// The first check only gives the other replicas time for their offers. An older shard that is stuck holds up no other for long.
-    fn is_next(&mut self, segment: &SegmentMeta, oldest: i64, now: Duration) -> bool {
+    fn is_next(&mut self, segment: &SegmentMeta, oldest: DropOffer, now: Duration) -> bool {
         let since = self.oldest.filter(|(known, _)| *known == oldest).map_or(now, |(_, since)| since);
-        self.oldest.replace((oldest, since)).is_some()
+        let has_waited = self.oldest.replace((oldest, since)).is_some();
+        let DropOffer::Segment(oldest) = oldest else { return false };
+        has_waited
             && (segment.max_timestamp <= oldest.saturating_add(nanos(limits::COMPACTION_WINDOW))
                 || now >= since + limits::EARLY_DROP_PATIENCE)
     }
@@ -83,17 +104,22 @@ mod tests {
             let (mut drops, mut dropped) = (EarlyDrops::default(), 0);
             for now in (0..3_600).map(Duration::from_secs) {
                 let next = segment(dropped);
-                dropped += u64::from(drops.admit(&next, next.max_timestamp, gain.map(|gain| dropped * gain), now));
+                let offer = drops.offer(&next);
+                dropped += u64::from(drops.admit(&next, offer, gain.map(|gain| dropped * gain), now));
             }
             assert_eq!(dropped, expected);
+            assert_eq!(drops.offer(&segment(dropped)) == DropOffer::Paused, gain == Some(0));
         }
     }
 
     #[test]
-    fn a_recent_segment_waits_for_as_long_as_older_ones_are_dropped_in_other_shards() {
+    fn a_recent_segment_waits_for_as_long_as_older_ones_are_dropped_or_paused_in_other_shards() {
         let (mut drops, mut now) = (EarlyDrops::default(), Duration::ZERO);
-        for (oldest, goes) in [(0, false), (1, false), (2, false), (2, true)] {
-            assert_eq!(drops.admit(&segment(9), segment(oldest).max_timestamp, None, now), goes);
+        let (day, paused) = (|day| DropOffer::Segment(segment(day).max_timestamp), DropOffer::Paused);
+        for (oldest, goes) in
+            [(day(0), false), (day(1), false), (paused, false), (paused, false), (day(2), false), (day(2), true)]
+        {
+            assert_eq!(drops.admit(&segment(9), oldest, None, now), goes);
             now += limits::EARLY_DROP_PATIENCE;
         }
     }

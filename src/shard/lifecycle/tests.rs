@@ -53,7 +53,7 @@ impl SegmentLifecycleContext for FakeContext {
     fn free_bytes(&self) -> Option<u64> {
         None
     }
-    fn oldest_offer(&self) -> Option<i64> {
+    fn oldest_offer(&self) -> Option<DropOffer> {
         None
     }
     fn has_disk_space(&self) -> bool {
@@ -500,8 +500,11 @@ fn a_pending_retention_drops_one_local_segment_at_a_time_and_only_if_full_disks_
     fixture.context.disk_space = false;
     assert_eq!(fixture.step(RETENTION_CHECK), []);
     fixture.context.is_blocked_by_full_disks = true;
-    assert_eq!(fixture.step(RETENTION_CHECK), [Effect::OfferOldest(0)]);
-    assert_eq!(fixture.step(RETENTION_CHECK), [Effect::OfferOldest(0), Effect::ProposeDrop { below: Offset(10) }]);
+    assert_eq!(fixture.step(RETENTION_CHECK), [Effect::OfferOldest(DropOffer::Segment(0))]);
+    assert_eq!(
+        fixture.step(RETENTION_CHECK),
+        [Effect::OfferOldest(DropOffer::Segment(0)), Effect::ProposeDrop { below: Offset(10) }]
+    );
     // The dropped segment's file stays until the next snapshot.
     fixture.context.progress.first_offset = Offset(10);
     assert!(!fixture.step(RETENTION_CHECK).iter().any(|effect| matches!(effect, Effect::ProposeDrop { .. })));

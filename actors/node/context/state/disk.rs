@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use millpond_api::status::{DiskUsage, DiskWatermark};
 use millpond_core::id::ShardId;
 use millpond_core::limits;
+use millpond_core::shard::lifecycle::DropOffer;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -25,8 +26,8 @@ pub struct DiskState {
     usage: watch::Sender<DiskUsage>,
     /// When a seal last failed for lack of space.
     seal_failed: watch::Sender<Option<Instant>>,
-    /// The timestamp of the segment that each shard would drop early to make room, and when its replica last said so.
-    offers: watch::Sender<BTreeMap<ShardId, (i64, Instant)>>,
+    /// What each shard would drop early to make room, and when its replica last said so.
+    offers: watch::Sender<BTreeMap<ShardId, (DropOffer, Instant)>>,
 }
 
 impl DiskState {
@@ -39,11 +40,11 @@ impl DiskState {
         self.seal_failed.send_replace(Some(Instant::now()));
     }
 
-    pub(crate) fn offer(&self, shard: ShardId, timestamp: i64) {
-        self.offers.send_modify(|offers| offers.extend([(shard, (timestamp, Instant::now()))]));
+    pub(crate) fn offer(&self, shard: ShardId, offer: DropOffer) {
+        self.offers.send_modify(|offers| offers.extend([(shard, (offer, Instant::now()))]));
     }
 
-    pub(crate) fn oldest_offer(&self) -> Option<i64> {
+    pub(crate) fn oldest_offer(&self) -> Option<DropOffer> {
         let offers = self.offers.borrow();
         offers.values().filter(|(_, at)| at.elapsed() < limits::EARLY_DROP_OFFER_AGE).map(|(oldest, _)| *oldest).min()
     }

@@ -13,7 +13,7 @@ use millpond_core::consensus::{Event as RaftEvent, RaftReplica as Core, RaftRole
 use millpond_core::entry::BundleMeta;
 use millpond_core::id::{ClusterVersion, NodeId, Offset, RaftIndex, ReplicaId};
 use millpond_core::shard::lifecycle::{
-    CompactionOutcome, Effect, Event, ReplicaProgress, SealStage, SegmentLifecycleContext, SegmentStatus,
+    CompactionOutcome, DropOffer, Effect, Event, ReplicaProgress, SealStage, SegmentLifecycleContext, SegmentStatus,
 };
 use millpond_core::shard::{Command, SealJob};
 use millpond_core::storage::segment::Segment;
@@ -96,7 +96,7 @@ impl SegmentLifecycleContext for LifecycleReplicaContext<'_> {
         disk.check_space().is_err().then(|| disk.usage().free_bytes)
     }
 
-    fn oldest_offer(&self) -> Option<i64> {
+    fn oldest_offer(&self) -> Option<DropOffer> {
         self.arguments.node_state.disk().oldest_offer()
     }
 
@@ -158,9 +158,7 @@ impl ReplicaActor {
                 let ticket = self.next_ticket();
                 self.propose_command(ticket, Command::encode_drop(below))?;
             }
-            Effect::OfferOldest(timestamp) => {
-                self.arguments.node_state.disk().offer(self.arguments.group.shard, timestamp)
-            }
+            Effect::OfferOldest(offer) => self.arguments.node_state.disk().offer(self.arguments.group.shard, offer),
             Effect::ProposeKeyEviction { keep } => {
                 let ticket = self.next_ticket();
                 self.propose_command(ticket, Command::encode_evict_keys(keep))?;
