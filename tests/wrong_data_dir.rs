@@ -264,8 +264,8 @@ async fn doctor_names_a_wiped_node_that_has_started_a_cluster_of_its_own() {
         if link == "connected" { Err(link) } else { Ok(()) }
     })
     .await;
-    for urls in [world.url(2), [1, 2].map(|id| world.url(id)).join(",")] {
-        let output = world.command(&["doctor", "--node", &urls]).await;
+    for first in [2, 1] {
+        let output = world.command(&["doctor", "--node", &world.url(first), "--node", &world.url(2)]).await;
         let findings = String::from_utf8_lossy(&output.stdout);
         assert!(findings.contains(&format!("it belongs to cluster {stray}")), "{findings}");
         assert!(findings.contains("no majority without"), "{findings}");
