@@ -25,9 +25,9 @@ use crate::tier::descriptions::described;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BackupLocation {
-    pub(crate) url: BackupStoreUrl,
+    pub(super) url: BackupStoreUrl,
     /// For a directory, the node that wrote to it. The same path may be another directory on other nodes.
-    pub(crate) node: Option<NodeId>,
+    pub(super) node: Option<NodeId>,
 }
 
 impl CatalogueValue for BackupLocation {
@@ -36,10 +36,10 @@ impl CatalogueValue for BackupLocation {
 
 /// A store with backups of a cluster whose records this one has. It is only visited to save delete requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct OriginStore {
-    pub(crate) url: BackupStoreUrl,
+pub(super) struct OriginStore {
+    pub(super) url: BackupStoreUrl,
     /// The name of the cluster that recorded it. The store may be read-only, so it has no claim that says this.
-    pub(crate) owner: String,
+    pub(super) owner: String,
 }
 
 impl CatalogueValue for OriginStore {
@@ -72,7 +72,7 @@ impl BackupLocation {
     }
 
     /// Returns one location for each claim that a member may have on a store.
-    pub(crate) fn of_members(cluster: &ClusterState, url: &BackupStoreUrl) -> Vec<Self> {
+    pub(super) fn of_members(cluster: &ClusterState, url: &BackupStoreUrl) -> Vec<Self> {
         let mut locations: Vec<_> = cluster.members().keys().map(|node| Self::new(url, *node)).collect();
         locations.dedup();
         locations
@@ -83,17 +83,17 @@ impl BackupLocation {
     }
 
     /// Returns the other node that must access the store. The directory of a removed node is looked for on this one.
-    pub(crate) fn other_writer(&self, context: &NodeContext) -> Option<NodeId> {
+    pub(super) fn other_writer(&self, context: &NodeContext) -> Option<NodeId> {
         let cluster = context.state.cluster().current();
         self.node.filter(|node| *node != context.env.node && cluster.current_nodes().any(|current| current == *node))
     }
 
-    pub(crate) fn is_recorded(&self, context: &NodeContext) -> bool {
+    pub(super) fn is_recorded(&self, context: &NodeContext) -> bool {
         recorded(&context.state.cluster().current()).is_ok_and(|all| all.iter().any(|other| other.value == *self))
     }
 
     /// Like [`Self::is_recorded`] for any spelling of the URL, and for any node if they share the store.
-    pub(crate) fn was_written(&self, context: &NodeContext) -> bool {
+    pub(super) fn was_written(&self, context: &NodeContext) -> bool {
         let is_shared = self.node.is_none() || is_scheduled(context, &self.url);
         let is_same = |other: &Self| self.url.is(other.url.as_str()) && (is_shared || other.node == self.node);
         recorded(&context.state.cluster().current()).is_ok_and(|all| all.iter().any(|other| is_same(&other.value)))
@@ -116,11 +116,11 @@ pub(crate) fn recorded_urls(cluster: &ClusterState) -> Result<Vec<BackupStoreUrl
     Ok(cluster.catalogue().all::<BackupLocation>()?.into_iter().map(|location| location.value.url).collect())
 }
 
-pub(crate) fn recorded(cluster: &ClusterState) -> Result<Vec<Versioned<BackupLocation>>, CatalogueError> {
+pub(super) fn recorded(cluster: &ClusterState) -> Result<Vec<Versioned<BackupLocation>>, CatalogueError> {
     Ok(cluster.catalogue().all()?)
 }
 
-pub(crate) fn origins(
+pub(super) fn origins(
     cluster: &ClusterState,
     url: &BackupStoreUrl,
 ) -> Result<Vec<Versioned<OriginStore>>, UndecodableObject> {
@@ -128,7 +128,7 @@ pub(crate) fn origins(
 }
 
 /// Returns the known stores and that of the schedule, which may have backups from before cluster version 7.
-pub(crate) fn all(context: &NodeContext) -> Result<Vec<BackupLocation>, CatalogueError> {
+pub(super) fn all(context: &NodeContext) -> Result<Vec<BackupLocation>, CatalogueError> {
     let cluster = context.state.cluster().current();
     let mut all: Vec<BackupLocation> = recorded(&cluster)?.into_iter().map(|location| location.value).collect();
     let scheduled = context.config().cluster.backup.as_ref().map(|schedule| schedule.url.clone());
@@ -166,7 +166,7 @@ async fn open_with(config: &Config, url: BackupStoreUrl, may_create: bool) -> Re
 }
 
 /// See [`store::unless_silent`].
-pub(crate) async fn unless_silent<T>(
+pub(super) async fn unless_silent<T>(
     config: &Config,
     url: &BackupStoreUrl,
     patience: Duration,
@@ -201,7 +201,7 @@ pub(crate) async fn deletes_of(config: &Config, described: &ClusterDescription) 
     (saved, unread)
 }
 
-pub(crate) async fn record(context: &NodeContext, url: &BackupStoreUrl, writer: NodeId) -> Result<(), OwnershipError> {
+pub(super) async fn record(context: &NodeContext, url: &BackupStoreUrl, writer: NodeId) -> Result<(), OwnershipError> {
     let location = BackupLocation::new(url, writer);
     let decide = |cluster: Arc<ClusterState>| {
         let is_new = recorded(&cluster).map(|all| all.iter().all(|other| other.value != location));

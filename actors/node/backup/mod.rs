@@ -7,14 +7,16 @@
 //!
 //! `run` performs one backup, `previous` finds what it can reuse, and `cleanup` expires old ones. `tiered` reads the tier for a backup.
 //! `seal` and `peer` serve the requests of other nodes, and `store` wraps the object store. `deletes` saves delete requests in the stores
-//! that `locations` lists.
+//! that `locations` lists, and `claims` checks who owns those.
 
+pub(crate) mod claims;
 mod cleanup;
 pub mod deletes;
 pub mod locations;
 pub mod metrics;
 pub mod peer;
 mod previous;
+pub(crate) mod rollback;
 pub mod routes;
 mod run;
 pub(crate) mod saver;

@@ -12,13 +12,12 @@ use millpond_core::transfer::wire::TransferRefusal;
 use serde::de::DeserializeOwned;
 
 use super::locations::BackupLocation;
-use super::{deletes, seal};
+use super::{deletes, rollback, seal};
 use crate::context::NodeContext;
 use crate::peers::links::{PeerRpcError, RpcFaultCode, RpcMethod};
-use crate::stores::rollback;
 
 /// Sends a request to a node, which may be this one.
-pub(crate) async fn call<T: DeserializeOwned>(
+pub(super) async fn call<T: DeserializeOwned>(
     context: &NodeContext,
     node: NodeId,
     request: &ExtendedRequest,

@@ -36,18 +36,17 @@ use tokio::time::{Instant, sleep};
 
 use super::locations::BackupLocation;
 use super::previous::{PreviousBackup, PreviousShard};
+use super::rollback::{RollbackSign, check_new_key_ring};
 use super::store::{BackupStore, BackupStoreError};
 use super::tiered::TierSource;
-use super::{deletes, locations, peer, retention_entry, seal};
+use super::{claims, deletes, locations, peer, retention_entry, seal};
 use crate::backup::metrics::BackupMetrics;
 use crate::context::NodeContext;
 use crate::peers::links::{PeerRpcError, RpcFaultCode, RpcMethod};
 use crate::runtime::env::ThreadPoolKind;
 use crate::shards::transfer::manifest::{self, ManifestError};
 use crate::shards::transfer::source;
-use crate::stores::backup_claims;
 use crate::stores::ownership::OwnershipError;
-use crate::stores::rollback::{RollbackSign, check_new_key_ring};
 use crate::tier::FormerTier;
 
 /// The reason that a backup failed.
@@ -184,7 +183,7 @@ pub(super) async fn run(
         }
         follow_metadata(context).await?;
         if job.is_scheduled {
-            backup_claims::check_name(context, |other| job.url.is(other.url.as_str())).await?;
+            claims::check_name(context, |other| job.url.is(other.url.as_str())).await?;
         }
         let mut manifest = BackupManifest {
             id: job.id.clone(),
@@ -209,7 +208,7 @@ pub(super) async fn run(
             store.announce(&manifest).await?;
             is_announced = true;
             let is_new = !location.is_recorded(context);
-            backup_claims::mark(context, &job.url, context.env.node, store).await?;
+            claims::mark(context, &job.url, context.env.node, store).await?;
             if is_new {
                 locations::await_description(context, &job.url).await;
             }

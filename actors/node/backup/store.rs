@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::stores::ownership::MARKERS_DIR;
 
-pub(crate) const BACKUPS: &str = "backups";
+pub(super) const BACKUPS: &str = "backups";
 const RETIRED: &str = "retired";
 pub(crate) const SEGMENTS: &str = "segments";
 const LISTS: &str = "lists";

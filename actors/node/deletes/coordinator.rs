@@ -14,13 +14,13 @@ use millpond_core::time::nanos;
 use tokio::time::Instant;
 
 use super::rules;
+use crate::backup::rollback::{self, RollbackSign};
 use crate::backup::saver::DeleteSaver;
 use crate::context::retention::settled::Recorder;
 use crate::maintenance::control::fence_all;
 use crate::maintenance::job::{Job, Worker};
 use crate::maintenance::progress::Progress;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, record_settings};
-use crate::stores::rollback::{self, RollbackSign};
 
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {

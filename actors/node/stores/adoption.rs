@@ -17,11 +17,11 @@ use millpond_core::storage::tier::shard_prefix;
 use serde::Serialize;
 
 use super::StoreChangeError::{Refused, Unavailable};
-use super::{Outcome, backup_claims, hidden_deletes, rollback};
+use super::{Outcome, hidden_deletes};
 use crate::backup::deletes::horizons;
 use crate::backup::locations::{self, BackupLocation};
-use crate::backup::peer;
 use crate::backup::store::BackupStoreError;
+use crate::backup::{claims, peer, rollback};
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::fence_all;
 use crate::runtime::env::store::{ObjectStore, StoreErrorKind};
@@ -403,14 +403,14 @@ impl StorageHandle {
                 },
             ));
         }
-        if let Some(node) = backup_claims::foreign_writer(&self.context, url)?.filter(|_| newest.is_none()) {
+        if let Some(node) = claims::foreign_writer(&self.context, url)?.filter(|_| newest.is_none()) {
             return Err(Refused(format!(
                 "node {node} backs up to {url}, and this node sees no backup there; ask that node"
             )));
         }
         let is_empty = if let Some(store) = &store { store.is_unused().await? } else { true };
         check_mounted(is_empty, request)?;
-        backup_claims::adopt(&self.context, url, store.as_ref(), has_backups).await?;
+        claims::adopt(&self.context, url, store.as_ref(), has_backups).await?;
         adoption.newest_backup = newest;
         Ok(())
     }

@@ -1,11 +1,9 @@
-//! Checks that the cluster owns its stores, and adopts, detaches and moves them at an admin's request. Each request can be repeated after
-//! a failure, and none gives up records unless it accepts that.
+//! Adopts, detaches and moves stores, at an admin's request. Each of these can be repeated after a failure, and none gives up records
+//! unless the request accepts that.
 
 mod adoption;
-pub(crate) mod backup_claims;
 pub mod ownership;
 mod relocation;
-pub(crate) mod rollback;
 pub mod routes;
 
 use futures_util::TryFutureExt as _;

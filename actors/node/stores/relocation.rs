@@ -17,13 +17,13 @@ use tokio::time::{sleep, timeout};
 
 use super::Outcome;
 use super::StoreChangeError::{Refused, Unavailable};
+use crate::backup::claims;
 use crate::backup::store::{RESTORED_DIRS, SEGMENTS};
 use crate::backup::{locations, peer};
 use crate::context::state::LEADER_POLL;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::propose;
 use crate::runtime::env::store::{ObjectStore, StoreErrorKind};
-use crate::stores::backup_claims;
 use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError};
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, TierDirectory, TierLocation, directory_url};
@@ -162,7 +162,7 @@ impl StorageHandle {
                     "first change `backup.url` or remove `[backup]` in every cluster file, and restart".to_owned(),
                 ));
             }
-            None if backup_claims::forget(context, url).await? => return Ok(()),
+            None if claims::forget(context, url).await? => return Ok(()),
             // An earlier attempt ended here.
             None if directory.is_read_only && context.tier.recorded_url().is_none() => {}
             None => return Err(Refused(format!("the cluster has not used {url}; check its spelling"))),
@@ -188,7 +188,7 @@ impl StorageHandle {
     async fn leave_tier(&self, url: &BackupStoreUrl, location: Versioned<TierLocation>, accepts_loss: bool) -> Outcome {
         let (context, directory) = (&self.context, self.directory()?);
         let has_left = |configured: Option<&str>| configured.is_none_or(|configured| !url.is(configured));
-        backup_claims::check_decided(&self.context).map_err(|why| Refused(why.to_string()))?;
+        claims::check_decided(&self.context).map_err(|why| Refused(why.to_string()))?;
         let advice = "first change `tier.url` or remove `[tier]`";
         self.check_nodes(has_left, advice).await?;
         if !accepts_loss
@@ -244,7 +244,7 @@ impl StorageHandle {
             &format!("first set `tier.url` to {to}"),
         )
         .await?;
-        backup_claims::check_decided(&self.context).map_err(|why| Refused(why.to_string()))?;
+        claims::check_decided(&self.context).map_err(|why| Refused(why.to_string()))?;
         let is_lost = accepts_loss && self.is_tier_lost().await?;
         let (is_compared, leftovers) =
             if is_lost { (false, Vec::new()) } else { self.check_tier_copy(&cluster, to).await? };
@@ -353,7 +353,7 @@ impl StorageHandle {
             return Err(Refused("first remove `[backup]` from every cluster file, and restart".to_owned()));
         }
         let copy = locations::open_store(&self.context, to.clone(), false).await?;
-        if copy.is_unused().await? || !backup_claims::is_current_copy(&self.context, from, &copy).await? {
+        if copy.is_unused().await? || !claims::is_current_copy(&self.context, from, &copy).await? {
             return Err(Refused(format!("{to} lacks the latest changes to {from}; copy everything again")));
         }
         let mut is_compared = false;
@@ -366,7 +366,7 @@ impl StorageHandle {
             }
         }
         check_compared(is_compared || accepts_loss, from, to)?;
-        backup_claims::replace(&self.context, from, (&copy, to)).await?;
+        claims::replace(&self.context, from, (&copy, to)).await?;
         Ok(is_compared)
     }
 }

@@ -15,12 +15,12 @@ use millpond_core::config::BackupStoreUrl;
 use millpond_core::limits;
 
 use super::{BackupHandle, BeginBackupError};
+use crate::backup::claims;
 use crate::http::common::body::read_json_limited;
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
 use crate::metadata::routes::catalogue::{audited, unavailable};
-use crate::stores::backup_claims;
 
 pub fn routes(backups: BackupHandle) -> Routes {
     Routes::builder(RouteTrafficKind::Admin, backups)
@@ -61,7 +61,7 @@ async fn begin(backups: BackupHandle, mut request: Request) -> Response {
 async fn forget(backups: BackupHandle, request: Request) -> Result<Response, RequestError> {
     let BackupRequest { url, .. } = read_json_limited(request, 2 * limits::BACKUP_URL_BYTES_MAX).await?;
     let url = BackupStoreUrl::try_from(url).map_err(RequestError::bad_request)?;
-    if !backup_claims::forget(backups.context(), &url).await.map_err(unavailable)? {
+    if !claims::forget(backups.context(), &url).await.map_err(unavailable)? {
         let why =
             format!("no backup to {url} is recorded; check its spelling, or remove [backup] from the cluster file");
         return Err(RequestError::new(StatusCode::NOT_FOUND, why));

@@ -24,6 +24,7 @@ use millpond_core::kafka::offset_base::RepeatedOffsets;
 use millpond_core::limits;
 use tokio::time::timeout;
 
+use crate::backup::claims;
 use crate::backup::{locations, peer};
 use crate::context::NodeContext;
 use crate::http::common::body::read_json_limited;
@@ -35,7 +36,6 @@ use crate::metadata::catalogue::{change_catalogue, record_settings, settle_rules
 use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
 use crate::metadata::routes::cluster::forward_command;
 use crate::status::remote::lagging_nodes;
-use crate::stores::backup_claims;
 use crate::tier::{FormerTier, directory_url};
 
 pub fn routes(context: NodeContext, kafka: KafkaHandle) -> Routes {
@@ -114,7 +114,7 @@ async fn inherit(
     let stores = history.backup_stores.into_iter().chain(origin.later_stores.clone()).chain([origin.store.clone()]);
     for store in stores.collect::<BTreeSet<_>>() {
         let store = BackupStoreUrl::try_from(store).map_err(RequestError::bad_request)?;
-        backup_claims::expect_backup(context, &store, backup, store.is(&origin.store)).await.map_err(unavailable)?;
+        claims::expect_backup(context, &store, backup, store.is(&origin.store)).await.map_err(unavailable)?;
         commands.extend(locations::record_origin(context, cluster, store).map_err(unavailable)?);
     }
     commands.push(RepeatedOffsets(None).store(catalogue));

@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use super::catalogue::{audited, formed_cluster, unavailable};
 use super::nodes::upgrade_report;
+use crate::backup::claims;
 use crate::context::NodeContext;
 use crate::context::messages::append::MetadataOutcome;
 use crate::context::retention::settled::Recorder;
@@ -38,7 +39,6 @@ use crate::metadata::propose::{ProposeError, propose_command};
 use crate::peers::call::PeerRequestError;
 use crate::status::remote::CrashActor;
 use crate::status::routes::crash_status;
-use crate::stores::backup_claims;
 
 pub fn routes(context: NodeContext) -> Routes {
     Routes::builder(RouteTrafficKind::Admin, context)
@@ -234,7 +234,7 @@ async fn finish_upgrade(context: NodeContext, request: Request) -> Result<Respon
     if !has_records {
         let record = record_settings(&context, |settings| settings.limits_change(Recorder::Follower));
         record.await.map_err(unavailable)?;
-        backup_claims::reserve_for_original(&context).await.map_err(unavailable)?;
+        claims::reserve_for_original(&context).await.map_err(unavailable)?;
     }
     let response = forward_command(&context, ClusterCommand::RaiseLevel { level: upgrade.newest }, &[]).await?;
     // The first settings that are recorded do not wait, so they must be those from before a reload that follows.

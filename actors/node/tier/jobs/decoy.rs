@@ -6,9 +6,9 @@ use millpond_core::id::{ClusterId, ShardId, Term};
 use millpond_core::storage::tier::shard_prefix;
 use tokio::time::Instant;
 
+use crate::backup::claims::check_name;
 use crate::maintenance::job::{JobError, Worker};
 use crate::metadata::catalogue::change_catalogue;
-use crate::stores::backup_claims::check_name;
 use crate::stores::ownership::{TierUse, UpgradeStage};
 
 const TEXT: &[u8] = b"Millpond uses this directory to notice another cluster in its tier. Keep it with the data.\n";

@@ -8,10 +8,10 @@ use millpond_core::storage::tier;
 use tokio::time::Instant;
 
 use super::sweep::tier_of;
+use crate::backup::rollback::check_new_key_ring;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
 use crate::stores::ownership::{Ownership, OwnershipError, TierUse, check_adopted};
-use crate::stores::rollback::check_new_key_ring;
 
 /// How many of each shard's bundles are looked for in a store without markers.
 const BUNDLES_EXPECTED: usize = 3;

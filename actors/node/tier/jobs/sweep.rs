@@ -19,12 +19,12 @@ use tokio::time::Instant;
 
 use super::decoy::{ShardDecoy, Verdict};
 use super::describer::Destination;
+use crate::backup::claims::check_name;
+use crate::backup::rollback::check_new_key_ring;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::metadata::catalogue::change_catalogue;
-use crate::stores::backup_claims::check_name;
 use crate::stores::ownership::{Ownership, TierUse, UpgradeStage, sweep_facts};
-use crate::stores::rollback::check_new_key_ring;
 
 /// The sweeps of one shard, since this node began to lead it.
 #[derive(Debug)]

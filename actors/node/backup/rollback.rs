@@ -15,12 +15,11 @@ use millpond_core::id::{NodeId, ShardId, Term};
 use millpond_core::limits;
 use millpond_core::storage::tier::{TierAudit, audit};
 
-use crate::backup::locations::{self, BackupLocation};
-use crate::backup::peer;
-use crate::backup::store::{BackupStore, BackupStoreError};
+use super::locations::{self, BackupLocation};
+use super::store::{BackupStore, BackupStoreError};
+use super::{claims, peer};
 use crate::context::NodeContext;
 use crate::metadata::catalogue::CatalogueError;
-use crate::stores::backup_claims;
 use crate::stores::ownership::{Ownership, OwnershipError, UpgradeStage, check_adopted, sweep_facts};
 
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +50,7 @@ pub(crate) async fn check(context: &NodeContext, needs_proof: bool, wait: Durati
     let is_upgraded = Ownership::of_tier(context).is_supported();
     let needs_proof = needs_proof && is_upgraded;
     check_adopted(context)?;
-    backup_claims::check_name(context, |_| true).await?;
+    claims::check_name(context, |_| true).await?;
     let mut checks: Vec<BoxFuture<'_, Outcome>> = Vec::new();
     if let Some(url) = context.tier.recorded_url() {
         let check = async {
@@ -175,7 +174,7 @@ async fn ask_writer(context: &NodeContext, node: NodeId, url: String, needs_proo
 }
 
 /// Checks a backup store as this node sees it.
-pub(crate) async fn check_backups(context: &NodeContext, url: BackupStoreUrl, needs_proof: bool) -> Outcome {
+pub(super) async fn check_backups(context: &NodeContext, url: BackupStoreUrl, needs_proof: bool) -> Outcome {
     let ownership = BackupLocation::new(&url, context.env.node).ownership(context);
     let check = async {
         let store = locations::open_store(context, url.clone(), false).await?;

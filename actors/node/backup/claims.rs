@@ -7,14 +7,14 @@ use millpond_core::id::{ClusterVersion, NodeId};
 use millpond_core::limits::{BACKUP_DELETES_DEADLINE, BACKUP_HOLDERS_DEADLINE};
 use tokio::time::timeout;
 
-use super::ownership::{MARKERS_DIR, Ownership, OwnershipError};
-use crate::backup::locations::{
+use super::locations::{
     BackupLocation, OriginStore, all, is_scheduled, open_store, origin_command, origins, record, record_origin,
     recorded, recorded_urls, unless_silent,
 };
-use crate::backup::store::{BACKUPS, BackupStore};
+use super::store::{BACKUPS, BackupStore};
 use crate::context::NodeContext;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue};
+use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError};
 
 impl BackupLocation {
     /// Fails unless this cluster owns the store. One that it used before cluster version 11 has no marker, but must have a backup.
