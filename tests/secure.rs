@@ -19,6 +19,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, wait_until};
+use futures_util::StreamExt as _;
 use hyper::Method;
 use millpond_client::credentials::Credentials;
 use millpond_client::http::Client;
@@ -189,7 +190,7 @@ async fn every_route_serves_only_clients_with_its_role() {
             }
         }
     }
-    // Responses to failed logins are delayed, so send the requests concurrently.
+    // Responses to failed logins are delayed, so send several requests at once. With all, each would wait for every TLS handshake.
     let answers = requests.iter().map(|(method, needs, path, role, token)| {
         let credentials = world.cluster.token_credentials(token).unwrap();
         let world = &world;
@@ -219,7 +220,7 @@ async fn every_route_serves_only_clients_with_its_role() {
             assert_eq!(refused, expected, "{method} {path} by `{role}`: {status} {text}");
         }
     });
-    futures_util::future::join_all(answers).await;
+    futures_util::stream::iter(answers).buffer_unordered(64).collect::<()>().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -414,7 +414,9 @@ pub struct MoveWatcher {
 impl MoveWatcher {
     pub fn start(nodes: Vec<String>) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let task = tokio::spawn(watch(nodes, Arc::clone(&stop)));
+        // Only one node has the active placer, and its moves could pass while the others are asked.
+        let watches = futures_util::future::join_all(nodes.into_iter().map(|node| watch(node, Arc::clone(&stop))));
+        let task = tokio::spawn(async { watches.await.into_iter().flatten().collect() });
         Self { stop, task }
     }
 
@@ -425,18 +427,16 @@ impl MoveWatcher {
     }
 }
 
-async fn watch(nodes: Vec<String>, stop: Arc<AtomicBool>) -> BTreeSet<String> {
+async fn watch(node: String, stop: Arc<AtomicBool>) -> BTreeSet<String> {
     let mut shown = BTreeSet::new();
     while !stop.load(Ordering::SeqCst) {
         sleep(Duration::from_millis(100)).await;
-        for node in &nodes {
-            for command in ["tree --full", "node list", "status"] {
-                let words = command.split(' ').chain(["--node", node.as_str()]);
-                let output = tokio::process::Command::new(MILLPOND).args(words).output().await.unwrap();
-                let text = String::from_utf8_lossy(&output.stdout);
-                let about = |line: &&str| ["moves=", "copy=", "move "].iter().any(|word| line.contains(word));
-                shown.extend(text.lines().filter(about).map(|line| format!("{command}: {line}")));
-            }
+        for command in ["tree --full", "node list", "status"] {
+            let words = command.split(' ').chain(["--node", node.as_str()]);
+            let output = tokio::process::Command::new(MILLPOND).args(words).output().await.unwrap();
+            let text = String::from_utf8_lossy(&output.stdout);
+            let about = |line: &&str| ["moves=", "copy=", "move "].iter().any(|word| line.contains(word));
+            shown.extend(text.lines().filter(about).map(|line| format!("{command}: {line}")));
         }
     }
     shown
