@@ -511,6 +511,10 @@ pub const EARLY_DROP_OFFER_AGE: Duration = Duration::from_secs(3);
 pub const EARLY_DROP_MEASURABLE_BYTES: u64 = 1 << 20;
 /// The first pause after drops that made no room, and the factor for each further one. That allows five rounds in a day.
 pub const EARLY_DROP_BACKOFF: (Duration, u32) = (Duration::from_secs(3), 16);
+/// For how long a start continues such a pause.
+pub const EARLY_DROP_RESUMED_PAUSE: Duration = Duration::from_secs(600);
+/// A node forgets the pause once no shard has needed room for this long.
+pub const EARLY_DROP_PAUSE_AGE: Duration = Duration::from_secs(60);
 /// The delay before retrying to delete an expired file that another node was still fetching.
 pub const LEASED_RETRY: Duration = Duration::from_secs(30);
 /// The disk usage percentages at which a node warns and at which it refuses ingest. They leave space for a few minutes of sealing,

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::latency::{DiskLatency, SyncSource};
 use crate::id::NodeId;
+use crate::shard::lifecycle::DiskRoom;
 use crate::{limits, mutant};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +36,8 @@ pub struct NodeHealth {
     pub latency: Option<Duration>,
     pub disk: DiskCondition,
     pub is_full: bool,
+    /// The free bytes of its disk while that is full.
+    pub free_bytes: u64,
     pub is_stopping: bool,
     /// Whether its disk or a link had a fault too recently to be trusted.
     pub is_recovering: bool,
@@ -137,11 +140,11 @@ impl ClusterHealth {
         self.own.is_stopping = true;
     }
 
-    /// Judges this node. Returns true if its peers should hear the result at once.
-    pub fn assess(&mut self, now: Duration, latency: Duration, is_full: bool) -> bool {
+    /// Judges this node. Returns true if its peers should hear the result at once. `full` has the free bytes of a full disk.
+    pub fn assess(&mut self, now: Duration, latency: Duration, full: Option<u64>) -> bool {
         self.own.latency = Some(latency);
         let before = self.own.clone();
-        self.own.is_full = is_full;
+        (self.own.is_full, self.own.free_bytes) = (full.is_some(), full.unwrap_or(0));
         self.assess_disk(now, latency);
         self.assess_links(now);
         self.own.is_recovering = now < self.recovered_at;
@@ -224,6 +227,17 @@ impl ClusterHealth {
     /// Returns true if full disks would keep a group from storing records even once its absent voters have returned.
     pub fn is_blocked_by_full_disks(&self, voters: &[NodeId]) -> bool {
         !voters.is_empty() && 2 * voters.iter().filter(|node| self.is_full(**node)).count() >= voters.len()
+    }
+
+    pub fn disk_room(&self, voters: &[NodeId]) -> DiskRoom {
+        if self.is_blocked_by_full_disks(voters) {
+            let free = voters.iter().filter_map(|node| Some(self.of(*node)?.free_bytes));
+            DiskRoom::Lacking { free_bytes: free.fold(0, u64::saturating_add) }
+        } else if self.has_majority(voters, |health| !health.is_full) {
+            DiskRoom::Enough
+        } else {
+            DiskRoom::Unknown
+        }
     }
 
     /// Returns which records this node takes as a follower. `is_short_of_memory` says that its unsealed records exceed their limit.

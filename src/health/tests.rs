@@ -28,7 +28,7 @@ impl Nodes {
         while self.now < end {
             self.now += limits::HEALTH_TICK;
             for (at, health) in self.health.iter_mut().enumerate() {
-                health.assess(self.now, Duration::from_millis(self.latency_ms[at]), self.is_full[at]);
+                health.assess(self.now, Duration::from_millis(self.latency_ms[at]), self.is_full[at].then_some(5));
             }
             for from in self.health.clone() {
                 for to in self.health.iter_mut().filter(|to| to.node != from.node) {
@@ -68,7 +68,7 @@ fn equally_slow_disks_are_healthy_and_lengthen_elections() {
 fn a_single_node_is_stalled_only_if_no_write_could_succeed() {
     let mut health = ClusterHealth::new(NodeId(1));
     for (seconds, fitness) in [(9, Fitness::Healthy), (10, Fitness::Stalled)] {
-        health.assess(Duration::from_secs(seconds), Duration::from_secs(seconds), false);
+        health.assess(Duration::from_secs(seconds), Duration::from_secs(seconds), None);
         assert_eq!(health.own().fitness(), fitness);
     }
 }
@@ -104,12 +104,14 @@ fn a_full_follower_takes_only_the_records_that_its_group_needs_it_for() {
 
 #[test]
 fn an_absent_voter_does_not_count_as_a_full_one() {
-    for (is_full, cut, is_blocked) in
-        [([false, false, true], vec![(2, 1), (2, 3)], false), ([false, true, true], vec![], true)]
-    {
+    for (is_full, cut, room) in [
+        ([false, false, true], vec![], DiskRoom::Enough),
+        ([false, false, true], vec![(2, 1), (2, 3)], DiskRoom::Unknown),
+        ([false, true, true], vec![], DiskRoom::Lacking { free_bytes: 10 }),
+    ] {
         let mut nodes = Nodes { is_full, cut, ..Nodes::new([1; 3]) };
         nodes.run(1);
-        assert_eq!(nodes.health[0].is_blocked_by_full_disks(&VOTERS), is_blocked);
+        assert_eq!(nodes.health[0].disk_room(&VOTERS), room);
     }
 }
 
@@ -148,7 +150,7 @@ fn repeated_bad_reads_make_a_disk_slow_but_a_single_one_does_not() {
             if second < bad_reads {
                 latency.note_bad_read(now);
             }
-            health.assess(now, latency.current(now), false);
+            health.assess(now, latency.current(now), None);
         }
         assert_eq!((health.own().disk, health.own().is_recovering), (expected, bad_reads > 1));
     }

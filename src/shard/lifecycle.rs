@@ -29,8 +29,8 @@ use millpond_base::entry::SegmentMeta;
 use millpond_base::id::{Offset, RaftIndex};
 use millpond_base::{compaction, limits, mutant, retention};
 
-pub use self::early_drops::DropOffer;
 use self::early_drops::EarlyDrops;
+pub use self::early_drops::{DiskRoom, DropOffer};
 
 /// A replica's sealing, compaction and retention settings.
 #[derive(Clone, Debug)]
@@ -68,10 +68,7 @@ pub trait SegmentLifecycleContext {
     fn segments(&self) -> Vec<SegmentStatus>;
     /// Returns true if every node with a replica of the shard has disk space.
     fn has_disk_space(&self) -> bool;
-    /// Returns true if full disks alone keep the shard from storing records on a majority.
-    fn is_blocked_by_full_disks(&self) -> bool;
-    /// Returns the free bytes of this node's disk, if it is full.
-    fn free_bytes(&self) -> Option<u64>;
+    fn disk_room(&self) -> DiskRoom;
     /// Returns the lowest recent [`Effect::OfferOldest`] of this node's replicas.
     fn oldest_offer(&self) -> Option<DropOffer>;
     /// Returns true if any node with a replica of the shard is short of memory for unsealed records.
@@ -365,20 +362,24 @@ impl SegmentLifecycle {
         if !tick.is_multiple_of(limits::RETENTION_TICKS) || compacting {
             return;
         }
-        let hidden = self.oldest_hidden(context);
-        out.extend(hidden.map(|segment| Effect::OfferOldest(self.early_drops.offer(&segment))));
-        if !context.is_blocked_by_full_disks() {
-            self.early_drops = EarlyDrops::default();
-        }
+        let hidden = match context.disk_room() {
+            DiskRoom::Lacking { free_bytes } => self.oldest_hidden(context).map(|segment| (segment, free_bytes)),
+            DiskRoom::Unknown => None,
+            DiskRoom::Enough => {
+                self.early_drops = EarlyDrops::default();
+                None
+            }
+        };
+        out.extend(hidden.map(|(segment, _)| Effect::OfferOldest(self.early_drops.offer(&segment))));
         let Some(progress) = leader_progress(context) else { return };
         let segments = context.segments();
         if let Some(below) = progress.expired_below(&self.options.retention, &segments, context.removal_time()) {
             return out.push(Effect::ProposeDrop { below });
         }
         // One segment at a time, so that no more is lost than the disk needs.
-        if let Some(segment) = hidden.filter(|_| !progress.has_expired_files(&segments)) {
+        if let Some((segment, free_bytes)) = hidden.filter(|_| !progress.has_expired_files(&segments)) {
             let oldest = context.oldest_offer().unwrap_or(DropOffer::Segment(segment.max_timestamp));
-            if self.early_drops.admit(&segment, oldest, context.free_bytes(), context.uptime()) {
+            if self.early_drops.admit(&segment, oldest, free_bytes, context.uptime()) {
                 out.push(Effect::ProposeDrop { below: Offset(segment.to.0 + 1) });
             }
         }
@@ -390,9 +391,9 @@ impl SegmentLifecycle {
         }
     }
 
-    /// Returns the shard's oldest segment if full disks stop writes, it is local, and the node's settings would drop it.
+    /// Returns the shard's oldest segment if it is local and the node's settings would drop it.
     fn oldest_hidden(&self, context: &dyn SegmentLifecycleContext) -> Option<SegmentMeta> {
-        if !self.options.wanted_retention.drops() || !context.is_blocked_by_full_disks() {
+        if !self.options.wanted_retention.drops() {
             return None;
         }
         let (progress, segments) = (context.progress()?, context.segments());

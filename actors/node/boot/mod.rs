@@ -27,6 +27,7 @@ use crate::context::memory::MemoryPools;
 use crate::context::state::NodeState;
 use crate::context::transfers::TransferCoordinator;
 use crate::context::{NodeContext, NodeHandles};
+use crate::disk_health::drop_pause;
 use crate::disk_health::timed_disk::Timed;
 use crate::http::server::listener::ListenerSockets;
 use crate::http::server::runtimes::ConnectionRuntimes;
@@ -78,6 +79,7 @@ pub async fn boot_at(config: Config, build: BuildVersions, clock: Arc<dyn Clock>
     let admin_key = config.node.authentication.then(|| secrets::admin_key(Path::new(&config.node.data))).transpose();
     let admin_key = admin_key.map_err(|source| BootError::AdminKey { dir: config.node.data.clone(), source })?;
     let handles = BootHandles { build, ..BootHandles::new(&config, boot, Arc::clone(&clock)) };
+    drop_pause::resume(&*disk, handles.state.disk());
     let transport = config.node.peer.map(|listen| {
         let transport = TransportConfig {
             node,

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::ballast::{BallastedDisk, open_or_create};
+use super::drop_pause;
 use crate::context::state::NodeState;
 use crate::runtime::env::{Env, ThreadPoolKind};
 use crate::runtime::supervision::{Actor, ActorError, SelfRef, SupervisionTreeHandle};
@@ -105,7 +106,7 @@ impl DiskWatch {
         let check = myself.job(move || {
             let probed = if has_peers { probe(&disk) } else { Ok(()) };
             node_state.health().end_sync(SyncSource::Probe);
-            if let Err(error) = probed.and(disk.refill())
+            if let Err(error) = probed.and(drop_pause::record(&disk, node_state.disk())).and(disk.refill())
                 && !is_full(&error)
             {
                 tracing::warn!(%error, "cannot write to the data directory");

@@ -2,6 +2,7 @@
 
 pub mod ballast;
 pub mod disk_watch;
+pub(crate) mod drop_pause;
 pub mod metrics;
 pub mod service;
 pub mod timed_disk;

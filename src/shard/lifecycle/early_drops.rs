@@ -8,6 +8,18 @@ use millpond_base::id::Offset;
 use millpond_base::limits;
 use millpond_base::time::nanos;
 
+/// Whether the disks of a shard's voters let it store records on a majority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskRoom {
+    Enough,
+    /// That depends on a voter that is absent.
+    Unknown,
+    /// The full disks have `free_bytes` in total.
+    Lacking {
+        free_bytes: u64,
+    },
+}
+
 /// What a replica tells the node's others. The lowest offer counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DropOffer {
@@ -24,7 +36,7 @@ pub(super) struct EarlyDrops {
     oldest: Option<(DropOffer, Duration)>,
     /// The end of the last dropped segment, and the uptime of its drop.
     last: Option<(Offset, Duration)>,
-    /// The bytes whose drop has yet to show on the disk, and its free bytes before them.
+    /// The bytes whose drop has yet to show on the full disks, and their free bytes before them.
     unproven: Option<(u64, u64)>,
     /// How many times in a row that never showed.
     failures: u32,
@@ -37,23 +49,20 @@ impl EarlyDrops {
         if std::mem::take(&mut self.is_paused) { DropOffer::Paused } else { DropOffer::Segment(segment.max_timestamp) }
     }
 
-    /// Returns true if `segment` is to go now. `oldest` is the lowest offer of the node's replicas. `free` is `None`
-    /// if this node has room, because its disk then says nothing about the full ones.
-    pub(super) fn admit(&mut self, segment: &SegmentMeta, oldest: DropOffer, free: Option<u64>, now: Duration) -> bool {
+    /// Returns true if `segment` is to go now. `oldest` is the lowest offer of the node's replicas. `free` is the full disks' free bytes.
+    pub(super) fn admit(&mut self, segment: &SegmentMeta, oldest: DropOffer, free: u64, now: Duration) -> bool {
         // The last proposal may have been lost.
         if self.last.is_some_and(|(to, _)| to == segment.to) {
             return true;
         }
-        if free.is_some_and(|free| !self.has_made_room(free, now)) {
+        if !self.has_made_room(free, now) {
             self.is_paused = self.failures > 0;
             return false;
         }
         if !self.is_next(segment, oldest, now) {
             return false;
         }
-        if let Some(free) = free {
-            self.unproven.get_or_insert((0, free)).0 += segment.bytes;
-        }
+        self.unproven.get_or_insert((0, free)).0 += segment.bytes;
         self.last = Some((segment.to, now));
         true
     }
@@ -100,15 +109,15 @@ mod tests {
 
     #[test]
     fn drops_that_make_no_room_become_rare() {
-        for (gain, expected) in [(Some(BYTES), 3_599), (None, 3_599), (Some(0), 4)] {
+        for (gain, expected) in [(BYTES, 3_599), (0, 4)] {
             let (mut drops, mut dropped) = (EarlyDrops::default(), 0);
             for now in (0..3_600).map(Duration::from_secs) {
                 let next = segment(dropped);
                 let offer = drops.offer(&next);
-                dropped += u64::from(drops.admit(&next, offer, gain.map(|gain| dropped * gain), now));
+                dropped += u64::from(drops.admit(&next, offer, dropped * gain, now));
             }
             assert_eq!(dropped, expected);
-            assert_eq!(drops.offer(&segment(dropped)) == DropOffer::Paused, gain == Some(0));
+            assert_eq!(drops.offer(&segment(dropped)) == DropOffer::Paused, gain == 0);
         }
     }
 
@@ -119,7 +128,7 @@ mod tests {
         for (oldest, goes) in
             [(day(0), false), (day(1), false), (paused, false), (paused, false), (day(2), false), (day(2), true)]
         {
-            assert_eq!(drops.admit(&segment(9), oldest, None, now), goes);
+            assert_eq!(drops.admit(&segment(9), oldest, 0, now), goes);
             now += limits::EARLY_DROP_PATIENCE;
         }
     }

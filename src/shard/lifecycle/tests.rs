@@ -20,7 +20,7 @@ struct FakeContext {
     slowest_follower: Option<RaftIndex>,
     segments: Vec<SegmentStatus>,
     disk_space: bool,
-    is_blocked_by_full_disks: bool,
+    disk_room: DiskRoom,
     memory_pressure: bool,
     transfer: bool,
     keys_to_keep: Option<u64>,
@@ -47,11 +47,8 @@ impl SegmentLifecycleContext for FakeContext {
     fn segments(&self) -> Vec<SegmentStatus> {
         self.segments.clone()
     }
-    fn is_blocked_by_full_disks(&self) -> bool {
-        self.is_blocked_by_full_disks
-    }
-    fn free_bytes(&self) -> Option<u64> {
-        None
+    fn disk_room(&self) -> DiskRoom {
+        self.disk_room
     }
     fn oldest_offer(&self) -> Option<DropOffer> {
         None
@@ -112,7 +109,7 @@ impl Fixture {
             slowest_follower: Some(RaftIndex(3)),
             segments: Vec::new(),
             disk_space: true,
-            is_blocked_by_full_disks: false,
+            disk_room: DiskRoom::Enough,
             memory_pressure: false,
             transfer: false,
             keys_to_keep: None,
@@ -499,7 +496,7 @@ fn a_pending_retention_drops_one_local_segment_at_a_time_and_only_if_full_disks_
     fixture.context.seconds = 1_001;
     fixture.context.disk_space = false;
     assert_eq!(fixture.step(RETENTION_CHECK), []);
-    fixture.context.is_blocked_by_full_disks = true;
+    fixture.context.disk_room = DiskRoom::Lacking { free_bytes: 0 };
     assert_eq!(fixture.step(RETENTION_CHECK), [Effect::OfferOldest(DropOffer::Segment(0))]);
     assert_eq!(
         fixture.step(RETENTION_CHECK),

@@ -1,6 +1,7 @@
 //! Disk usage of this node, and whether it allows ingest.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use millpond_api::status::{DiskUsage, DiskWatermark};
 use millpond_core::id::ShardId;
@@ -19,6 +20,15 @@ pub enum DiskSpaceLevel {
     ReserveOnly,
 }
 
+/// A pause of the early drops, as the data directory records it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DropPause {
+    /// It began in this run, and the shards decide when to try again.
+    Begun,
+    /// The node found it when it started.
+    Resumed(Instant),
+}
+
 /// The state of the disk that holds the data directory.
 #[derive(Debug, Default)]
 pub struct DiskState {
@@ -28,6 +38,7 @@ pub struct DiskState {
     seal_failed: watch::Sender<Option<Instant>>,
     /// What each shard would drop early to make room, and when its replica last said so.
     offers: watch::Sender<BTreeMap<ShardId, (DropOffer, Instant)>>,
+    pause: watch::Sender<Option<DropPause>>,
 }
 
 impl DiskState {
@@ -45,8 +56,31 @@ impl DiskState {
     }
 
     pub(crate) fn oldest_offer(&self) -> Option<DropOffer> {
-        let offers = self.offers.borrow();
-        offers.values().filter(|(_, at)| at.elapsed() < limits::EARLY_DROP_OFFER_AGE).map(|(oldest, _)| *oldest).min()
+        match self.pause() {
+            Some(DropPause::Resumed(at)) if at.elapsed() < limits::EARLY_DROP_RESUMED_PAUSE => Some(DropOffer::Paused),
+            Some(_) | None => self.lowest_offer(limits::EARLY_DROP_OFFER_AGE),
+        }
+    }
+
+    fn lowest_offer(&self, age: Duration) -> Option<DropOffer> {
+        self.offers.borrow().values().filter(|(_, at)| at.elapsed() < age).map(|(offer, _)| *offer).min()
+    }
+
+    pub(crate) fn pause(&self) -> Option<DropPause> {
+        *self.pause.borrow()
+    }
+
+    pub(crate) fn set_pause(&self, pause: Option<DropPause>) {
+        self.pause.send_replace(pause);
+    }
+
+    /// Returns true if the data directory should record a pause.
+    pub(crate) fn needs_pause(&self) -> bool {
+        match self.pause() {
+            None => self.oldest_offer() == Some(DropOffer::Paused),
+            Some(DropPause::Resumed(at)) if at.elapsed() < limits::EARLY_DROP_PAUSE_AGE => true,
+            Some(_) => self.lowest_offer(limits::EARLY_DROP_PAUSE_AGE).is_some(),
+        }
     }
 
     pub fn usage(&self) -> DiskUsage {

@@ -77,9 +77,9 @@ impl HealthTable {
         self.latency().current(self.started.elapsed())
     }
 
-    pub(super) fn assess(&self, is_full: bool) -> bool {
+    pub(super) fn assess(&self, full: Option<u64>) -> bool {
         let latency = self.disk_latency();
-        self.lock().assess(self.started.elapsed(), latency, is_full)
+        self.lock().assess(self.started.elapsed(), latency, full)
     }
 
     /// Returns what is known to be wrong with a node.

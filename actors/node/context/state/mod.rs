@@ -37,12 +37,14 @@ use millpond_api::replicas::ReplicaPhase;
 use millpond_core::cluster::ClusterState;
 use millpond_core::health::{ClusterHealth, DiskCondition, Fitness, RecordIntake};
 use millpond_core::id::{NodeId, ShardId};
+use millpond_core::shard::lifecycle::DiskRoom;
 use prometheus_client::metrics::MetricType;
 use tokio::time::Instant;
 
 pub use self::announcement::NodeAnnouncement;
 pub use self::cluster::ClusterView;
 pub use self::deletes::{ActiveDeletes, DeleteTable, StageTarget};
+pub(crate) use self::disk::DropPause;
 pub use self::disk::{DiskSpaceLevel, DiskState};
 pub use self::freshness::{ClusterStateConfirmation, ClusterStateLease};
 pub use self::health::HealthTable;
@@ -154,7 +156,7 @@ impl NodeState {
 
     /// Judges this node's health, and has any change announced.
     pub fn assess_health(&self) {
-        if self.health().assess(self.disk().check_space().is_err()) {
+        if self.health().assess(self.disk().check_space().is_err().then(|| self.disk().usage().free_bytes)) {
             self.shards().announce();
         }
     }
@@ -278,6 +280,11 @@ impl NodeState {
     pub(crate) fn is_blocked_by_full_disks(&self, shard: ShardId) -> bool {
         let voters = self.voters(shard);
         self.health().with(|health| health.is_blocked_by_full_disks(&voters))
+    }
+
+    pub(crate) fn disk_room(&self, shard: ShardId) -> DiskRoom {
+        let voters = self.voters(shard);
+        self.health().with(|health| health.disk_room(&voters))
     }
 
     /// Fails until this node has the shard map. After a restart, peers may name the leaders before it has replayed the metadata log.

@@ -13,7 +13,8 @@ use millpond_core::consensus::{Event as RaftEvent, RaftReplica as Core, RaftRole
 use millpond_core::entry::BundleMeta;
 use millpond_core::id::{ClusterVersion, NodeId, Offset, RaftIndex, ReplicaId};
 use millpond_core::shard::lifecycle::{
-    CompactionOutcome, DropOffer, Effect, Event, ReplicaProgress, SealStage, SegmentLifecycleContext, SegmentStatus,
+    CompactionOutcome, DiskRoom, DropOffer, Effect, Event, ReplicaProgress, SealStage, SegmentLifecycleContext,
+    SegmentStatus,
 };
 use millpond_core::shard::{Command, SealJob};
 use millpond_core::storage::segment::Segment;
@@ -87,13 +88,8 @@ impl SegmentLifecycleContext for LifecycleReplicaContext<'_> {
             && node_state.health().with(|health| !self.locations.values().any(|node| health.is_full(*node)))
     }
 
-    fn is_blocked_by_full_disks(&self) -> bool {
-        self.arguments.node_state.is_blocked_by_full_disks(self.arguments.group.shard)
-    }
-
-    fn free_bytes(&self) -> Option<u64> {
-        let disk = self.arguments.node_state.disk();
-        disk.check_space().is_err().then(|| disk.usage().free_bytes)
+    fn disk_room(&self) -> DiskRoom {
+        self.arguments.node_state.disk_room(self.arguments.group.shard)
     }
 
     fn oldest_offer(&self) -> Option<DropOffer> {
