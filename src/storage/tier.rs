@@ -18,7 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millpond_base::entry::{BundleMeta, SegmentMeta, TierEntry, segment_offsets};
 use millpond_base::id::{ShardId, Term};
-use millpond_base::limits::{TIER_INDEX_PAGE_BYTES, TIER_INDEX_PART_BYTES};
+use millpond_base::limits::{TIER_INDEX_PAGE_BYTES, TIER_INDEX_PART_BYTES, TIER_INDEX_REGION_BYTES};
 use millpond_base::mutant;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
@@ -35,6 +35,8 @@ pub struct TierRead {
     pub range: Range<u64>,
     /// False for a block. Indexes are needed by more queries, so they stay longer in the cache.
     pub is_index: bool,
+    /// For a page of an index, the range around it that is worth one download once lookups keep returning to it.
+    pub region: Option<Range<u64>>,
 }
 
 impl TierRead {
@@ -157,7 +159,7 @@ impl TieredSegment {
     }
 
     fn read(&self, range: Range<u64>, is_index: bool) -> TierRead {
-        TierRead { object: Arc::clone(&self.object), range, is_index }
+        TierRead { object: Arc::clone(&self.object), range, is_index, region: None }
     }
 }
 
@@ -201,14 +203,18 @@ impl TieredBundle {
             let (object, at) =
                 (self.object(&format!("index-{}", start / TIER_INDEX_PART_BYTES)), start % TIER_INDEX_PART_BYTES);
             let len = page_bytes.min(self.index_bytes().saturating_sub(start));
-            TierRead { object, range: at..at + len, is_index: true }
+            let before = at % TIER_INDEX_REGION_BYTES;
+            let rest = (TIER_INDEX_REGION_BYTES - before).min(self.index_bytes().saturating_sub(start));
+            TierRead { object, range: at..at + len, is_index: true, region: Some(at - before..at + rest) }
         })
     }
 
     /// Returns the reads that every reader needs: the first page of the index, which lists the segments, and its last one.
     pub fn first_reads(&self) -> Vec<TierRead> {
         let end = self.index_bytes();
-        self.pages(0..1).chain(self.pages((end - 1).max(self.page_bytes())..end)).collect()
+        let pages = self.pages(0..1).chain(self.pages((end - 1).max(self.page_bytes())..end));
+        // A scan reads these of many bundles at once, whose regions would exceed its memory.
+        pages.map(|page| TierRead { region: None, ..page }).collect()
     }
 
     /// If `error` means that parts of the index were not downloaded, returns the reads that get them.
@@ -216,7 +222,7 @@ impl TieredBundle {
         let SegmentError::Io { source, .. } = error else { return None };
         let NotFetched(range) = source.get_ref()?.downcast_ref()?;
         let first = self.first_reads();
-        let others = self.pages(range.clone()).filter(|read| !first.contains(read));
+        let others = self.pages(range.clone()).filter(|read| first.iter().all(|page| page.key() != read.key()));
         Some(first.iter().cloned().chain(others).filter(|read| fetched.get(read).is_none()).collect())
     }
 
@@ -225,7 +231,7 @@ impl TieredBundle {
         for (object, _) in self.index_parts() {
             let pages: Vec<_> = fetched.pieces_of(&object).map(|(at, page)| at..at + page.len() as u64).collect();
             for range in pages {
-                fetched.take(&TierRead { object: Arc::clone(&object), range, is_index: true });
+                fetched.take(&TierRead { object: Arc::clone(&object), range, is_index: true, region: None });
             }
         }
     }

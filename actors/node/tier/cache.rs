@@ -24,7 +24,7 @@ use crate::runtime::env::{Env, ThreadPoolKind};
 const DIR: &str = "cache";
 
 /// An object, and the start and end of a range.
-type Key = (Arc<str>, u64, u64);
+pub(super) type Key = (Arc<str>, u64, u64);
 /// The eviction order: whether it is an index, and the time of its last use.
 type Rank = (bool, u64);
 
@@ -73,6 +73,18 @@ impl Table {
         Some(file)
     }
 
+    /// Returns the read from which to take `read`: that of its region if that is cached or often used, and otherwise itself.
+    fn source(&self, read: &TierRead) -> TierRead {
+        let Some(region) = read.region.clone().filter(|_| !self.files.contains_key(&key(read))) else {
+            return read.clone();
+        };
+        let at = |start| (Arc::clone(&read.object), start, 0);
+        let is_often_used =
+            self.files.range(at(region.start)..at(region.end)).count() >= limits::TIER_INDEX_REGION_PAGES;
+        let whole = TierRead { range: region, ..read.clone() };
+        if is_often_used || self.files.contains_key(&key(&whole)) { whole } else { read.clone() }
+    }
+
     /// Removes ranges until the rest fit, and returns their files' numbers.
     fn evict(&mut self, capacity: u64) -> Vec<u64> {
         let mut evicted = Vec::new();
@@ -100,7 +112,7 @@ struct Shared {
     is_prepared: Mutex<bool>,
 }
 
-fn key(read: &TierRead) -> Key {
+pub(super) fn key(read: &TierRead) -> Key {
     (Arc::clone(&read.object), read.range.start, read.range.end)
 }
 
@@ -136,6 +148,13 @@ impl TierCache {
     /// Returns the value to pass to [`TierCache::insert`] for a download that begins now.
     pub(super) fn epoch(&self) -> u64 {
         locked(&self.0.table).epoch
+    }
+
+    /// Returns the read from which to take each of `reads`.
+    pub(super) fn sources(&self, reads: &[TierRead]) -> Vec<TierRead> {
+        // A region that does not fit would be downloaded for every lookup.
+        let (fits, table) = (self.capacity() >= limits::TIER_INDEX_REGION_BYTES, locked(&self.0.table));
+        reads.iter().map(|read| if fits { table.source(read) } else { read.clone() }).collect()
     }
 
     /// Returns the reads that the cache has, with their bytes, and the others.
@@ -265,6 +284,20 @@ impl TierCache {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_page_comes_from_its_region_once_several_others_are_cached_and_for_as_long_as_that_is() {
+        let page = |at| TierRead { object: "index".into(), range: at..at + 1, is_index: true, region: Some(100..200) };
+        let mut table = Table::default();
+        for at in [99, 200].into_iter().chain((100..).take(limits::TIER_INDEX_REGION_PAGES)) {
+            assert_eq!(table.source(&page(150)), page(150));
+            table.insert(key(&page(at)), at, 0, true);
+        }
+        assert_eq!([100, 150].map(|at| table.source(&page(at)).range), [100..101, 100..200]);
+        table.insert(key(&table.source(&page(150))), 0, 0, true);
+        table.evict(100);
+        assert_eq!(table.source(&page(100)).range, 100..200);
+    }
 
     #[test]
     fn blocks_are_evicted_before_indexes_and_the_least_recently_used_first() {

@@ -1,5 +1,6 @@
 //! Performs a scan's reads from the tier: from the cache if possible, and otherwise with as few concurrent requests as cover them.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::pin::pin;
 
@@ -14,6 +15,7 @@ use millpond_core::storage::tier::TierRead;
 use millpond_core::time::to_rfc3339;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::cache::{Key, key};
 use super::{Tier, locked};
 use crate::runtime::env::store::{StoreError, StoreErrorKind};
 
@@ -53,6 +55,11 @@ fn downloads(mut reads: Vec<TierRead>) -> Vec<Download> {
     reads.chunk_by(are_close).map(join).collect()
 }
 
+/// Returns the result of a read from `bytes`, which begin at `start` in its object.
+fn part(bytes: &Bytes, start: u64, read: &TierRead) -> Bytes {
+    bytes.slice((read.range.start - start) as usize..(read.range.end - start) as usize)
+}
+
 impl TierReader {
     pub fn new(tier: &Tier, shard: ShardId) -> Self {
         Self {
@@ -71,13 +78,22 @@ impl TierReader {
         if !scan.needs_reads() {
             return Ok(());
         }
-        match self.read(scan.take_reads()).await {
-            Ok(results) => {
-                results.into_iter().for_each(|(read, bytes)| scan.supply(&read, bytes));
-                Ok(())
-            }
-            Err(error) => Err(self.query_error(scan, &error)),
+        let reads = scan.take_reads();
+        let mut served: BTreeMap<Key, Vec<&TierRead>> = BTreeMap::new();
+        let mut sources = Vec::new();
+        for (read, source) in reads.iter().zip(self.tier.0.cache.sources(&reads)) {
+            let others = served.entry(key(&source)).or_default();
+            sources.extend(others.is_empty().then_some(source));
+            others.push(read);
         }
+        for (source, bytes) in self.read(sources).await.map_err(|error| self.query_error(scan, &error))? {
+            for read in &served[&key(&source)] {
+                let piece = part(&bytes, source.range.start, read);
+                // A slice would keep the whole region in memory.
+                scan.supply(read, if piece.len() < bytes.len() { Bytes::copy_from_slice(&piece) } else { piece });
+            }
+        }
+        Ok(())
     }
 
     fn query_error(&self, scan: &ShardScan, error: &StoreError) -> QueryError {
@@ -112,8 +128,7 @@ impl TierReader {
         for (download, (bytes, requests)) in downloads.iter().zip(try_join_all(fetched).await?) {
             self.counts.add(&TierReadCounts { requests, bytes: bytes.len() as u64, cached_bytes: 0 });
             for read in &download.reads {
-                let start = (read.range.start - download.range.start) as usize;
-                let piece = bytes.slice(start..start + read.bytes() as usize);
+                let piece = part(&bytes, download.range.start, read);
                 if read.is_index || self.cacheable > 0 {
                     self.cacheable = self.cacheable.saturating_sub(if read.is_index { 0 } else { read.bytes() });
                     shared.cache.insert(epoch, read, piece.clone());
@@ -197,7 +212,7 @@ mod tests {
 
     #[test]
     fn nearby_reads_of_one_object_share_a_request() {
-        let read = |object: &str, range| TierRead { object: object.into(), range, is_index: false };
+        let read = |object: &str, range| TierRead { object: object.into(), range, is_index: false, region: None };
         let far = 30 + limits::TIER_GAP_BYTES_MAX + 1;
         let reads = vec![read("a", 20..30), read("b", 30..40), read("a", 0..10), read("a", far..far + 5)];
         let found: Vec<_> =

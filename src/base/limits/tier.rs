@@ -23,6 +23,10 @@ pub const TIER_CACHE_BYTES_PER_SCAN: u64 = 4 * MIB as u64;
 pub const TIER_INDEX_PART_BYTES: u64 = 16 * MIB as u64;
 /// The units in which a small and a large index are downloaded and cached. Most of one is the ID index, of which a query needs a few buckets at most.
 pub const TIER_INDEX_PAGE_BYTES: (u64, u64) = (4 * KIB as u64, 16 * KIB as u64);
+/// The part of an index that is downloaded whole once `TIER_INDEX_REGION_PAGES` of its pages are cached. A page saves bytes in the first
+/// lookups, and a region saves a round trip in all later ones.
+pub const TIER_INDEX_REGION_BYTES: u64 = 512 * KIB as u64;
+pub const TIER_INDEX_REGION_PAGES: usize = 6;
 /// The maximum bytes that a scan downloads before it needs them.
 pub const TIER_READ_AHEAD_BYTES: u64 = 4 * MIB as u64;
 /// The maximum number of bundles and segments whose indexes a scan downloads at once.
@@ -61,4 +65,5 @@ pub const TIER_REMOVALS_AT_ONCE: usize = 16;
 /// The interval at which a node asks its peers whether their disks are filling.
 pub const TIER_DISK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-const _: () = assert!(TIER_INDEX_PART_BYTES.is_multiple_of(TIER_INDEX_PAGE_BYTES.1));
+const _: () = assert!(TIER_INDEX_PART_BYTES.is_multiple_of(TIER_INDEX_REGION_BYTES));
+const _: () = assert!(TIER_INDEX_REGION_BYTES.is_multiple_of(TIER_INDEX_PAGE_BYTES.1));

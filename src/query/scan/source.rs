@@ -39,7 +39,7 @@ impl SegmentBlockRef {
     /// Returns the read that downloads the block, if it is in the tier.
     pub(super) fn tier_read(&self) -> Option<TierRead> {
         let (object, range) = (Arc::clone(self.segment.object()?), self.segment.blocks()[self.block].range());
-        Some(TierRead { object, range, is_index: false })
+        Some(TierRead { object, range, is_index: false, region: None })
     }
 }
 
