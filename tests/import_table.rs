@@ -14,7 +14,7 @@ const CORE: &[Rule] = &[
     ("backup", ""),
     ("config", ""),
     ("consensus", ""),
-    ("health", ""),
+    ("health", "shard"),
     ("lib", ""),
     ("link", ""),
     ("rule_record", ""),

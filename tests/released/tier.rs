@@ -7,6 +7,8 @@ use crate::release::{Release, prepare_node, this_build};
 use crate::{JSON, PUSH};
 
 const STREAM: &str = "{app=`a`}";
+/// With these settings, a delete request cannot wait for an original's sweep.
+const URGENT: &str = "grace = '0s'\ndeadline = '1s'";
 
 /// The fixture is a killed node with its tier and a backup. Of the three local and three tiered records, one each is erased and one is
 /// hidden by a delete request. Both requests and one more record came after the backup. The stores' URLs begin with `/proc/self/cwd`.
@@ -148,7 +150,7 @@ async fn the_stores_of_a_release_get_no_new_key_ring_and_name_the_retention_that
 async fn an_erasure_in_an_upgraded_copy_spares_the_bundles_of_an_original_that_runs_the_release() {
     let tier = tempfile::tempdir().unwrap();
     let url = format!("file://{}", tier.path().display());
-    let tables = format!("[tier]\nurl = '{url}'\nafter = '1s'\n[deletes]\ngrace = '0s'\n");
+    let tables = format!("[tier]\nurl = '{url}'\nafter = '1s'\n[deletes]\n{URGENT}\n");
     let mut world = TestCluster::prepare_shards(1, 1, "[limits]\nhead_age_max = '1s'\n", &tables);
     world.cluster.node(1).executable = Release::by_commit("9c04e4d").binary();
     let (data, node) = (world.cluster.node(1).data.clone(), world.url(1));
@@ -225,17 +227,26 @@ async fn await_removal(file: &Path) {
     .await;
 }
 
-/// Returns a stopped node of 0.2.0 with one tiered record, and a running copy of it that has left its decoy in the tier.
-async fn idle_release_and_upgraded_copy(tier: &Path) -> [TestCluster; 2] {
-    let tables = format!("[tier]\nurl = 'file://{}'\nafter = '1s'\n[deletes]\ngrace = '0s'\n", tier.display());
-    let [mut original, mut copy] =
-        [(); 2].map(|()| TestCluster::prepare_shards(1, 1, "[limits]\nhead_age_max = '1s'\n", &tables));
-    let [from, to] = [&mut original, &mut copy].map(|world| world.cluster.node(1).data.clone());
-    original.cluster.node(1).executable = Release::by_commit("9c04e4d").binary();
-    original.start_all().await;
-    original.store(1, STREAM, &["kept".to_owned()]).await;
+fn prepare_with_tier(tier: &Path, deletes: &str) -> TestCluster {
+    let tables = format!("[tier]\nurl = 'file://{}'\nafter = '1s'\n[deletes]\n{deletes}\n", tier.display());
+    TestCluster::prepare_shards(1, 1, "[limits]\nhead_age_max = '1s'\n", &tables)
+}
+
+/// Returns a running node of 0.2.0 with one tiered record.
+async fn idle_release(tier: &Path) -> TestCluster {
+    let mut world = prepare_with_tier(tier, "grace = '0s'");
+    world.cluster.node(1).executable = Release::by_commit("9c04e4d").binary();
+    world.start_all().await;
+    world.store(1, STREAM, &["kept".to_owned()]).await;
     await_files(tier, "index-0", 1).await;
-    await_files(&from, ".blocks", 0).await;
+    await_files(&world.cluster.node(1).data, ".blocks", 0).await;
+    world
+}
+
+/// Returns that node, stopped, and a running copy of it that has left its decoy in the tier.
+async fn idle_release_and_upgraded_copy(tier: &Path, deletes: &str) -> [TestCluster; 2] {
+    let (mut original, mut copy) = (idle_release(tier).await, prepare_with_tier(tier, deletes));
+    let [from, to] = [&mut original, &mut copy].map(|world| world.cluster.node(1).data.clone());
     original.cluster.node(1).kill().unwrap();
     assert!(std::process::Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
     copy.start_all().await;
@@ -248,7 +259,7 @@ async fn idle_release_and_upgraded_copy(tier: &Path) -> [TestCluster; 2] {
 async fn an_upgraded_copy_notices_an_original_that_writes_neither_markers_nor_bundles() {
     for (is_finished, is_original_upgraded) in [(false, false), (true, false), (false, true)] {
         let tier = tempfile::tempdir().unwrap();
-        let [mut original, copy] = idle_release_and_upgraded_copy(tier.path()).await;
+        let [mut original, copy] = idle_release_and_upgraded_copy(tier.path(), URGENT).await;
         let (node, url) = (copy.url(1), tier.path().display().to_string());
         let finish = ["upgrade", "finish", "--node", &node];
         if is_finished {
@@ -279,8 +290,12 @@ async fn an_upgraded_copy_notices_an_original_that_writes_neither_markers_nor_bu
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn a_cluster_that_was_rolled_back_to_the_release_does_not_take_itself_for_a_copy() {
     let tier = tempfile::tempdir().unwrap();
-    let [_, mut world] = idle_release_and_upgraded_copy(tier.path()).await;
-    world.switch_to(1, &Release::by_commit("9c04e4d").binary()).await;
+    let (mut world, old) = (idle_release(tier.path()).await, Release::by_commit("9c04e4d").binary());
+    // A slow first start looks like a move.
+    world.switch_to(1, &old).await;
+    world.switch_to(1, this_build()).await;
+    await_files(tier.path(), "README", 1).await;
+    world.switch_to(1, &old).await;
     await_files(tier.path(), "index-decoy", 0).await;
     world.switch_to(1, this_build()).await;
     world.run(&["upgrade", "finish", "--node", &world.url(1)]).await;
@@ -294,7 +309,7 @@ async fn a_cluster_that_was_rolled_back_to_the_release_does_not_take_itself_for_
 async fn a_request_that_is_due_stays_hidden_until_an_original_could_have_swept_unless_its_deadline_is_near() {
     for (deadline, expected) in [("7d", "in case this cluster is a copy"), ("1s", r#""stage":"done""#)] {
         let tier = tempfile::tempdir().unwrap();
-        let [_, mut world] = idle_release_and_upgraded_copy(tier.path()).await;
+        let [_, mut world] = idle_release_and_upgraded_copy(tier.path(), "grace = '0s'").await;
         let (file, node) = (world.path_of("cluster.toml"), world.url(1));
         let settings = std::fs::read_to_string(&file).unwrap();
         std::fs::write(&file, settings.replace("grace = '0s'", &format!("grace = '0s'\ndeadline = '{deadline}'")))
@@ -312,16 +327,37 @@ async fn a_request_that_is_due_stays_hidden_until_an_original_could_have_swept_u
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
+async fn a_copy_at_its_originals_address_waits_for_a_sweep_despite_a_short_grace_period_and_a_restart() {
+    let tier = tempfile::tempdir().unwrap();
+    let mut world = idle_release(tier.path()).await;
+    world.cluster.node(1).kill().unwrap();
+    let (data, node, segments) = (world.cluster.node(1).data.clone(), world.url(1), files(tier.path(), ".blocks"));
+    let original = data.with_extension("original");
+    std::fs::rename(&data, &original).unwrap();
+    assert!(std::process::Command::new("cp").arg("-a").args([original, data]).status().unwrap().success());
+    this_build().clone_into(&mut world.cluster.node(1).executable);
+    world.start_all().await;
+    world.switch_to(1, this_build()).await;
+    world.run(&["upgrade", "finish", "--node", &node]).await;
+    world.run(&["delete", STREAM, "--since", "1d", "--yes", "--node", &node]).await;
+    await_deletes(&world, "in case this cluster is a copy").await;
+    assert_eq!(files(tier.path(), ".blocks"), segments);
+
+    world.run(&["store", "adopt", tier.path().to_str().unwrap(), "--node", &node]).await;
+    await_deletes(&world, r#""stage":"done""#).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn an_upgraded_copy_with_a_key_begins_no_key_ring_before_an_original_could_have_swept() {
     let tier = tempfile::tempdir().unwrap();
-    let [_, mut copy] = idle_release_and_upgraded_copy(tier.path()).await;
+    let [_, mut copy] = idle_release_and_upgraded_copy(tier.path(), "grace = '0s'").await;
     let (key, node) = (copy.path_of("key"), copy.url(1));
     copy.run(&["key", "generate", &key]).await;
     copy.run(&["backup", "run", &copy.path_of("backups"), "--node", &node]).await;
     copy.cluster.node(1).kill().unwrap();
     let [cluster_file, node_file] = ["cluster.toml", "node-1.toml"].map(|name| copy.path_of(name));
     let read = |file| std::fs::read_to_string(file).unwrap();
-    std::fs::write(&cluster_file, read(&cluster_file).replace("grace = '0s'", "grace = '1h'")).unwrap();
     std::fs::write(&node_file, format!("{}\n[encryption]\nkey_file = {key:?}\n", read(&node_file))).unwrap();
     copy.start_all().await;
     let decoy = files(tier.path(), "index-decoy").remove(0);
@@ -354,7 +390,7 @@ async fn an_upgraded_copy_with_a_key_begins_no_key_ring_before_an_original_could
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn a_delete_in_an_upgraded_copy_with_the_same_name_is_not_applied_unasked_to_restores_of_the_original() {
     let [tier, backups] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let [mut original, mut copy] = idle_release_and_upgraded_copy(tier.path()).await;
+    let [mut original, mut copy] = idle_release_and_upgraded_copy(tier.path(), "grace = '0s'").await;
     let (store, node, file) =
         (format!("file://{}", backups.path().display()), copy.url(1), copy.path_of("cluster.toml"));
     copy.run(&["backup", "run", &store, "--node", &node]).await;
@@ -394,7 +430,7 @@ async fn a_delete_in_an_upgraded_copy_with_the_same_name_is_not_applied_unasked_
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn the_backup_of_a_copy_that_is_behind_its_original_does_not_pass_for_the_latest() {
     let [tier, backups] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let [mut original, copy] = idle_release_and_upgraded_copy(tier.path()).await;
+    let [mut original, copy] = idle_release_and_upgraded_copy(tier.path(), "grace = '0s'").await;
     let store = format!("file://{}", backups.path().display());
     original.start_all().await;
     original.store(1, STREAM, &["later".to_owned()]).await;

@@ -20,7 +20,7 @@ use super::store::{BackupStore, BackupStoreError};
 use super::{claims, peer};
 use crate::context::NodeContext;
 use crate::metadata::catalogue::CatalogueError;
-use crate::stores::ownership::{Ownership, OwnershipError, UpgradeStage, check_adopted, sweep_facts};
+use crate::stores::ownership::{Ownership, OwnershipError, UpgradeStage, check_adopted, decoy_wait, sweep_facts};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RollbackSign {
@@ -160,7 +160,7 @@ pub(crate) async fn check_new_key_ring(context: &NodeContext, backups: Option<&B
     }
     // An erasure has had its wait, and must not miss its deadline.
     let is_erasing = context.state.deletes().active().is_ok_and(|it| !it.erasing.is_empty() || !it.purging.is_empty());
-    let wait = context.removal_delay().min(config.cluster.deletes.grace.0);
+    let wait = decoy_wait(context, context.removal_delay().min(config.cluster.deletes.grace.0));
     check_original(context, if is_erasing { Duration::ZERO } else { wait }).await
 }
 

@@ -21,6 +21,7 @@ use crate::maintenance::control::fence_all;
 use crate::maintenance::job::{Job, Worker};
 use crate::maintenance::progress::Progress;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, record_settings};
+use crate::stores::ownership::decoy_wait;
 
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
@@ -148,8 +149,8 @@ impl Coordinator {
             open.retain(|it| !is_hidden(it) || is_over(it) == is_urgent);
             // A rollback begins with a start. For a later request, an outage of a store is no sign of one.
             let needs_proof = nanos(context.state.uptime()) < age.max(nanos(grace));
-            let sign =
-                rollback::check(context, needs_proof, if is_urgent { Duration::ZERO } else { grace }).await.err();
+            let wait = if is_urgent { Duration::ZERO } else { decoy_wait(context, grace) };
+            let sign = rollback::check(context, needs_proof, wait).await.err();
             self.rollback = sign.as_ref().map(|why| (Instant::now(), why.to_string()));
             if let Some(RollbackSign::Undecided { .. }) = sign {
                 let mut next = waits.clone();

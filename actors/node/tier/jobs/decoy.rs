@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use millpond_core::cluster::{ClusterCommand, Decoy, SweepFacts, UnaccountedObjects, Versioned};
 use millpond_core::id::{ClusterId, ShardId, Term};
+use millpond_core::limits::TIER_OWNER_INTERVAL;
 use millpond_core::storage::tier::shard_prefix;
 use tokio::time::Instant;
 
 use crate::backup::claims::check_name;
 use crate::maintenance::job::{JobError, Worker};
 use crate::metadata::catalogue::change_catalogue;
-use crate::stores::ownership::{TierUse, UpgradeStage};
+use crate::stores::ownership::{TierUse, UpgradeStage, decoy_wait, is_in_place};
 
 const TEXT: &[u8] = b"Millpond uses this directory to notice another cluster in its tier. Keep it with the data.\n";
 
@@ -81,8 +82,10 @@ impl<'a> ShardDecoy<'a> {
                 let command = self.record.as_ref().map_or_else(create, |old| old.replace(&decoy));
                 change_catalogue(context, command).await.map_err(JobError::waiting)?;
             }
-            verdict.held_until =
-                decoy.time_left(context.removal_delay(), context.now()).map(|left| Instant::now() + left);
+            let left = decoy.time_left(decoy_wait(context, context.removal_delay()), context.now());
+            // Without a decoy, the time that has passed proves nothing.
+            let retry = (verdict.is_missing && !is_in_place(context)).then_some(TIER_OWNER_INTERVAL);
+            verdict.held_until = left.or(retry).map(|left| Instant::now() + left);
         }
         if may_write {
             self.delete(&unwanted).await?;
