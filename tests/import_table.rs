@@ -14,7 +14,7 @@ const CORE: &[Rule] = &[
     ("backup", ""),
     ("config", ""),
     ("consensus", ""),
-    ("health", "shard"),
+    ("health", ""),
     ("lib", ""),
     ("link", ""),
     ("rule_record", ""),
@@ -131,7 +131,7 @@ const NODE: &[Rule] = &[
     (
         "deletes",
         "backup context context::messages context::state maintenance metadata shards::state_machine shards::wal_writer \
-         tier",
+         stores::ownership tier",
     ),
     ("http::route_table", "http::common http::error"),
     ("ingest::streams", "context http::error ingest ingest::handler listeners::warnings runtime::env"),
