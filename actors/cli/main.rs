@@ -107,9 +107,11 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let cli = help::reflow_for_terminal(CommandLine::command());
+    let cli = CommandLine::command();
     let arguments = words::protect_exclusions(&cli, std::env::args_os().collect()).unwrap_or_else(|error| error.exit());
-    let matches = cli.get_matches_from(arguments);
+    // Laying out the help takes longer than many commands, so only a run that prints some of it does that.
+    let explain = |_| help::reflow_for_terminal(CommandLine::command()).get_matches_from(&arguments);
+    let matches = cli.try_get_matches_from(&arguments).unwrap_or_else(explain);
     let command = CommandLine::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
