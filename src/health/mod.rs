@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::latency::{DiskLatency, SyncSource};
 use crate::id::NodeId;
-use crate::shard::lifecycle::DiskRoom;
+use crate::shard::lifecycle::{DiskRoom, FullDisks};
 use crate::{limits, mutant};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -231,8 +231,10 @@ impl ClusterHealth {
 
     pub fn disk_room(&self, voters: &[NodeId]) -> DiskRoom {
         if self.is_blocked_by_full_disks(voters) {
-            let free = voters.iter().filter_map(|node| Some(self.of(*node)?.free_bytes));
-            DiskRoom::Lacking { free_bytes: free.fold(0, u64::saturating_add) }
+            let full =
+                voters.iter().filter_map(|node| Some((*node, self.of(*node).filter(|it| it.is_full)?.free_bytes)));
+            let free_bytes: BTreeMap<_, _> = full.collect();
+            DiskRoom::Lacking(FullDisks { needed: free_bytes.len() - (voters.len() - 1) / 2, free_bytes })
         } else if self.has_majority(voters, |health| !health.is_full) {
             DiskRoom::Enough
         } else {

@@ -107,7 +107,11 @@ fn an_absent_voter_does_not_count_as_a_full_one() {
     for (is_full, cut, room) in [
         ([false, false, true], vec![], DiskRoom::Enough),
         ([false, false, true], vec![(2, 1), (2, 3)], DiskRoom::Unknown),
-        ([false, true, true], vec![], DiskRoom::Lacking { free_bytes: 10 }),
+        (
+            [false, true, true],
+            vec![],
+            DiskRoom::Lacking(FullDisks { free_bytes: [(NodeId(2), 5), (NodeId(3), 5)].into(), needed: 1 }),
+        ),
     ] {
         let mut nodes = Nodes { is_full, cut, ..Nodes::new([1; 3]) };
         nodes.run(1);

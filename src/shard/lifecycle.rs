@@ -30,7 +30,7 @@ use millpond_base::id::{Offset, RaftIndex};
 use millpond_base::{compaction, limits, mutant, retention};
 
 use self::early_drops::EarlyDrops;
-pub use self::early_drops::{DiskRoom, DropOffer};
+pub use self::early_drops::{DiskRoom, DropOffer, FullDisks};
 
 /// A replica's sealing, compaction and retention settings.
 #[derive(Clone, Debug)]
@@ -363,23 +363,23 @@ impl SegmentLifecycle {
             return;
         }
         let hidden = match context.disk_room() {
-            DiskRoom::Lacking { free_bytes } => self.oldest_hidden(context).map(|segment| (segment, free_bytes)),
+            DiskRoom::Lacking(disks) => self.oldest_hidden(context).map(|segment| (segment, disks)),
             DiskRoom::Unknown => None,
             DiskRoom::Enough => {
                 self.early_drops = EarlyDrops::default();
                 None
             }
         };
-        out.extend(hidden.map(|(segment, _)| Effect::OfferOldest(self.early_drops.offer(&segment))));
+        out.extend(hidden.iter().map(|(segment, _)| Effect::OfferOldest(self.early_drops.offer(segment))));
         let Some(progress) = leader_progress(context) else { return };
         let segments = context.segments();
         if let Some(below) = progress.expired_below(&self.options.retention, &segments, context.removal_time()) {
             return out.push(Effect::ProposeDrop { below });
         }
         // One segment at a time, so that no more is lost than the disk needs.
-        if let Some((segment, free_bytes)) = hidden.filter(|_| !progress.has_expired_files(&segments)) {
+        if let Some((segment, disks)) = hidden.filter(|_| !progress.has_expired_files(&segments)) {
             let oldest = context.oldest_offer().unwrap_or(DropOffer::Segment(segment.max_timestamp));
-            if self.early_drops.admit(&segment, oldest, free_bytes, context.uptime()) {
+            if self.early_drops.admit(&segment, oldest, &disks, context.uptime()) {
                 out.push(Effect::ProposeDrop { below: Offset(segment.to.0 + 1) });
             }
         }

@@ -1,23 +1,36 @@
 //! Paces the drops by a retention that still waits, while full disks stop writes. It may be a mistake, so a segment goes only if it is
 //! among the node's oldest, and if earlier drops have made room. They make none while a file system snapshot keeps the blocks.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use millpond_base::entry::SegmentMeta;
-use millpond_base::id::Offset;
+use millpond_base::id::{NodeId, Offset};
 use millpond_base::limits;
 use millpond_base::time::nanos;
 
 /// Whether the disks of a shard's voters let it store records on a majority.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskRoom {
     Enough,
     /// That depends on a voter that is absent.
     Unknown,
-    /// The full disks have `free_bytes` in total.
-    Lacking {
-        free_bytes: u64,
-    },
+    Lacking(FullDisks),
+}
+
+/// The full disks that stop a shard's writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FullDisks {
+    pub free_bytes: BTreeMap<NodeId, u64>,
+    /// How many of them must get room.
+    pub needed: usize,
+}
+
+impl FullDisks {
+    fn have_gained(&self, before: &Self, bytes: u64) -> bool {
+        let gains = self.free_bytes.iter().filter_map(|(node, free)| free.checked_sub(*before.free_bytes.get(node)?));
+        gains.filter(|gain| *gain >= bytes).count() >= self.needed
+    }
 }
 
 /// What a replica tells the node's others. The lowest offer counts.
@@ -37,7 +50,7 @@ pub(super) struct EarlyDrops {
     /// The end of the last dropped segment, and the uptime of its drop.
     last: Option<(Offset, Duration)>,
     /// The bytes whose drop has yet to show on the full disks, and their free bytes before them.
-    unproven: Option<(u64, u64)>,
+    unproven: Option<(u64, FullDisks)>,
     /// How many times in a row that never showed.
     failures: u32,
     /// Whether that has held up a drop since the last offer.
@@ -49,20 +62,20 @@ impl EarlyDrops {
         if std::mem::take(&mut self.is_paused) { DropOffer::Paused } else { DropOffer::Segment(segment.max_timestamp) }
     }
 
-    /// Returns true if `segment` is to go now. `oldest` is the lowest offer of the node's replicas. `free` is the full disks' free bytes.
-    pub(super) fn admit(&mut self, segment: &SegmentMeta, oldest: DropOffer, free: u64, now: Duration) -> bool {
+    /// Returns true if `segment` is to go now. `oldest` is the lowest offer of the node's replicas.
+    pub(super) fn admit(&mut self, segment: &SegmentMeta, oldest: DropOffer, disks: &FullDisks, now: Duration) -> bool {
         // The last proposal may have been lost.
         if self.last.is_some_and(|(to, _)| to == segment.to) {
             return true;
         }
-        if !self.has_made_room(free, now) {
+        if !self.has_made_room(disks, now) {
             self.is_paused = self.failures > 0;
             return false;
         }
         if !self.is_next(segment, oldest, now) {
             return false;
         }
-        self.unproven.get_or_insert((0, free)).0 += segment.bytes;
+        self.unproven.get_or_insert_with(|| (0, disks.clone())).0 += segment.bytes;
         self.last = Some((segment.to, now));
         true
     }
@@ -78,13 +91,13 @@ impl EarlyDrops {
     }
 
     /// Other writes may hide the gain, so a failure only delays the next drop, by more each time.
-    fn has_made_room(&mut self, free: u64, now: Duration) -> bool {
-        let Some(((bytes, before), (_, at))) = self.unproven.zip(self.last) else { return true };
-        if bytes < limits::EARLY_DROP_MEASURABLE_BYTES {
+    fn has_made_room(&mut self, disks: &FullDisks, now: Duration) -> bool {
+        let Some(((bytes, before), (_, at))) = self.unproven.as_ref().zip(self.last) else { return true };
+        if *bytes < limits::EARLY_DROP_MEASURABLE_BYTES {
             return true;
         }
         let (first, factor) = limits::EARLY_DROP_BACKOFF;
-        if free.saturating_sub(before) >= bytes / 2 {
+        if disks.have_gained(before, bytes / 2) {
             self.failures = 0;
         } else if now >= at + first * factor.saturating_pow(self.failures) {
             self.failures += 1;
@@ -108,16 +121,18 @@ mod tests {
     }
 
     #[test]
-    fn drops_that_make_no_room_become_rare() {
-        for (gain, expected) in [(BYTES, 3_599), (0, 4)] {
+    fn drops_that_make_room_on_too_few_disks_become_rare() {
+        for (gaining, expected) in [(2, 3_599), (1, 4), (0, 4)] {
             let (mut drops, mut dropped) = (EarlyDrops::default(), 0);
             for now in (0..3_600).map(Duration::from_secs) {
                 let next = segment(dropped);
                 let offer = drops.offer(&next);
-                dropped += u64::from(drops.admit(&next, offer, dropped * gain, now));
+                let free = |node| (NodeId(node), if node <= gaining { dropped * BYTES } else { 0 });
+                let disks = FullDisks { free_bytes: (1..=3).map(free).collect(), needed: 2 };
+                dropped += u64::from(drops.admit(&next, offer, &disks, now));
             }
             assert_eq!(dropped, expected);
-            assert_eq!(drops.offer(&segment(dropped)) == DropOffer::Paused, gain == 0);
+            assert_eq!(drops.offer(&segment(dropped)) == DropOffer::Paused, gaining < 2);
         }
     }
 
@@ -128,7 +143,7 @@ mod tests {
         for (oldest, goes) in
             [(day(0), false), (day(1), false), (paused, false), (paused, false), (day(2), false), (day(2), true)]
         {
-            assert_eq!(drops.admit(&segment(9), oldest, 0, now), goes);
+            assert_eq!(drops.admit(&segment(9), oldest, &FullDisks::default(), now), goes);
             now += limits::EARLY_DROP_PATIENCE;
         }
     }

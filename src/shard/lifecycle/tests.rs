@@ -48,7 +48,7 @@ impl SegmentLifecycleContext for FakeContext {
         self.segments.clone()
     }
     fn disk_room(&self) -> DiskRoom {
-        self.disk_room
+        self.disk_room.clone()
     }
     fn oldest_offer(&self) -> Option<DropOffer> {
         None
@@ -496,7 +496,7 @@ fn a_pending_retention_drops_one_local_segment_at_a_time_and_only_if_full_disks_
     fixture.context.seconds = 1_001;
     fixture.context.disk_space = false;
     assert_eq!(fixture.step(RETENTION_CHECK), []);
-    fixture.context.disk_room = DiskRoom::Lacking { free_bytes: 0 };
+    fixture.context.disk_room = DiskRoom::Lacking(FullDisks::default());
     assert_eq!(fixture.step(RETENTION_CHECK), [Effect::OfferOldest(DropOffer::Segment(0))]);
     assert_eq!(
         fixture.step(RETENTION_CHECK),
