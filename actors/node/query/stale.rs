@@ -13,7 +13,6 @@ use millpond_core::time::to_rfc3339;
 
 use crate::context::NodeContext;
 use crate::context::preview::logged_cluster;
-use crate::context::state::ActiveDeletes;
 
 /// What the shard reads of one stale request share.
 #[derive(Debug)]
@@ -32,7 +31,10 @@ impl StaleRead {
         let logged = logged_cluster(&context.state).await.map_err(|refusal| unavailable(refusal.to_string()))?;
         let applied = context.state.cluster().current().catalogue().version::<DeleteRequest>();
         let differs = logged.catalogue().version::<DeleteRequest>() > applied;
-        let deletes = differs.then(|| ActiveDeletes::of(logged.catalogue())).transpose().map_err(unavailable)?;
+        let deletes = differs
+            .then(|| context.state.deletes().active()?.updated(logged.catalogue()))
+            .transpose()
+            .map_err(unavailable)?;
         let as_of = context.replicas_as_of();
         let lacks = as_of.map_or_else(
             || "cannot tell how far behind they are".to_owned(),
