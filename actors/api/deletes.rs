@@ -4,6 +4,8 @@ use serde::{Deserialize, Serialize};
 
 /// The response header in which `POST /loki/api/v1/delete` returns the ID of the new request.
 pub const DELETE_ID_HEADER: &str = "x-delete-request-id";
+/// The response header that is present if the tier or a backup store has not confirmed a new or cancelled request yet.
+pub const DELETE_PENDING_HEADER: &str = "x-delete-stores-pending";
 
 /// The response to `GET /api/v1/deletes`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

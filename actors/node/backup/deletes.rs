@@ -26,9 +26,10 @@ use super::store::{BackupStore, BackupStoreError};
 use crate::context::NodeContext;
 use crate::stores::ownership::{Ownership, check_adopted};
 
-/// Updates every store once.
-pub(crate) async fn save_everywhere(context: &NodeContext) {
-    join_all(locations::all(context).unwrap_or_default().iter().map(|location| save_at(context, location))).await;
+/// Updates every store once. Returns false if any failed.
+pub(crate) async fn save_everywhere(context: &NodeContext) -> bool {
+    let Ok(known) = locations::all(context) else { return false };
+    join_all(known.iter().map(|location| save_at(context, location))).await.iter().all(Result::is_ok)
 }
 
 pub(super) async fn save_at(context: &NodeContext, location: &BackupLocation) -> Result<(), String> {
@@ -237,16 +238,28 @@ pub(super) fn requests_of(cluster: &ClusterState) -> Result<(RaftIndex, Vec<Vers
 pub(super) async fn update(
     store: &BackupStore,
     cluster: ClusterId,
-    catalogue: (RaftIndex, &[Versioned<DeleteRequest>]),
+    (version, requests): (RaftIndex, &[Versioned<DeleteRequest>]),
 ) -> Result<(), BackupStoreError> {
-    // An unreadable request is saved again if the catalogue still has its query. Otherwise it stays, so that a restore reports it.
-    let saved: Vec<_> = store.saved_deletes(cluster).await?.into_iter().flatten().collect();
-    if saved.is_empty() && catalogue.1.iter().all(|request| request.value.selection().is_none()) {
+    let listed = store.list_deletes(cluster).await?;
+    if listed.is_empty() && requests.iter().all(|request| request.value.selection().is_none()) {
         return Ok(());
     }
     let backups = horizons(store, cluster, BTreeSet::new(), None).await?;
     let is_held = |id: &str, version, created| backups.values().any(|backup| backup.may_hold(id, version, created));
-    for change in reconcile(cluster, catalogue, &saved, is_held) {
+    // A client waits for its new request, which must not take longer with every earlier one.
+    let (old, new): (Vec<_>, Vec<_>) = requests.iter().cloned().partition(|request| listed.contains_key(&request.name));
+    apply(store, cluster, reconcile(cluster, (version, &new), &[], is_held)).await?;
+    // An unreadable request is saved again if the catalogue still has its query. Otherwise it stays, so that a restore reports it.
+    let saved: Vec<_> = store.read_deletes(cluster, listed).await?.into_iter().flatten().collect();
+    apply(store, cluster, reconcile(cluster, (version, &old), &saved, is_held)).await
+}
+
+async fn apply(
+    store: &BackupStore,
+    cluster: ClusterId,
+    changes: Vec<SavedDeleteChange>,
+) -> Result<(), BackupStoreError> {
+    for change in changes {
         match change {
             SavedDeleteChange::Save(saved) => store.save_delete(&saved).await?,
             SavedDeleteChange::Remove(id) => store.remove_saved_delete(cluster, &id).await?,

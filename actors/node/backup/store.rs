@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use millpond_core::backup::{
     BackupAccess, BackupError, BackupListEntry, BackupManifest, BackupSegmentEntry, Lineage, RestoreProgress,
@@ -19,6 +19,7 @@ use millpond_core::class::ErrorClass;
 use millpond_core::cluster::Recovery;
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ClusterId, ClusterVersion};
+use millpond_core::limits::BACKUP_MANIFESTS_AT_ONCE;
 use millpond_store::{ListedObject, Profile, Store, StoreError, StoreErrorKind, StoreOptions, Upload};
 use tokio::sync::OnceCell;
 use xxhash_rust::xxh3::Xxh3;
@@ -314,20 +315,33 @@ impl BackupStore {
         &self,
         cluster: ClusterId,
     ) -> Result<Vec<Result<SavedDelete, BackupStoreError>>, BackupStoreError> {
-        let names: Vec<String> = self.list(DELETES, 0).map_ok(|(name, _)| name).try_collect().await?;
-        let mut saved = Vec::new();
-        for name in names {
-            let Some(id) = SavedDelete::id_of(cluster, &name) else { continue };
+        self.read_deletes(cluster, self.list_deletes(cluster).await?).await
+    }
+
+    /// Returns the names of the objects with a cluster's delete requests, by the requests' ids.
+    pub(super) async fn list_deletes(&self, cluster: ClusterId) -> Result<BTreeMap<String, String>, BackupStoreError> {
+        let with_id = |name: String| Some((SavedDelete::id_of(cluster, &name)?.to_owned(), name));
+        self.list(DELETES, 0).try_filter_map(|(name, _)| ready(Ok(with_id(name)))).try_collect().await
+    }
+
+    /// Like [`Self::saved_deletes`], for the requests of a listing.
+    pub(super) async fn read_deletes(
+        &self,
+        cluster: ClusterId,
+        listed: BTreeMap<String, String>,
+    ) -> Result<Vec<Result<SavedDelete, BackupStoreError>>, BackupStoreError> {
+        let reads = stream::iter(listed).map(|(id, name)| async move {
             match self.get(DELETES, &name).await {
                 Ok(bytes) => {
-                    saved.push(SavedDelete::decode(cluster, id, &bytes).map_err(|error| self.content_error(error)))
+                    Ok(Some(SavedDelete::decode(cluster, &id, &bytes).map_err(|error| self.content_error(error))))
                 }
-                Err(BackupStoreError::Missing { .. }) => {}
-                Err(error @ BackupStoreError::Content { .. }) => saved.push(Err(error)),
-                Err(error) => return Err(error),
+                Err(BackupStoreError::Missing { .. }) => Ok(None),
+                Err(error @ BackupStoreError::Content { .. }) => Ok(Some(Err(error))),
+                Err(error) => Err(error),
             }
-        }
-        Ok(saved)
+        });
+        let found: Vec<_> = reads.buffered(BACKUP_MANIFESTS_AT_ONCE).try_collect().await?;
+        Ok(found.into_iter().flatten().collect())
     }
 
     /// Returns a cluster's requests, and those of the others that have got its records, such as an earlier attachment of its tier.

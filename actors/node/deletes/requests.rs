@@ -68,9 +68,17 @@ pub enum DeleteError {
     Unconfirmed { id: String, why: String },
 }
 
+/// Whether a change would outlast the loss of the whole cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreDelivery {
+    Confirmed,
+    /// The tier or a backup store is slow or down, and gets the change later.
+    Pending,
+}
+
 impl StorageHandle {
     /// Creates a request and returns its ID. Its records are hidden on return.
-    pub async fn create_delete(&self, new: NewDelete) -> Result<String, DeleteError> {
+    pub async fn create_delete(&self, new: NewDelete) -> Result<(String, StoreDelivery), DeleteError> {
         let NewDelete { tenant, requested_by, query, restriction, start, end } = new;
         if query.len() > limits::DELETE_QUERY_BYTES_MAX {
             return Err(DeleteError::TooLong { bytes: query.len() });
@@ -95,8 +103,7 @@ impl StorageHandle {
         selection.ends = ends.iter().map(|end| end.next_offset.0).collect();
         request.stage = DeleteStage::Hidden(selection);
         let id = format!("{:016x}", self.context.env.random.next_u64());
-        self.add(&id, &request).await?;
-        Ok(id)
+        self.add(&id, &request).await.map(|delivery| (id, delivery))
     }
 
     /// Takes over a store's requests that this cluster has never known, with a new grace period. Repeating it completes an interrupted call.
@@ -137,7 +144,7 @@ impl StorageHandle {
         let (erase_at, deadline) = self.times_from(self.now());
         let (renewed, stage) = (Some(self.now()), DeleteStage::Hidden(selection));
         let request = DeleteRequest { erase_at, renewed, deadline, stage, ..request };
-        self.add(&id, &request).await
+        self.add(&id, &request).await.map(drop)
     }
 
     /// Returns the end of the grace period and the deadline.
@@ -146,7 +153,7 @@ impl StorageHandle {
         (now.saturating_add(nanos(settings.grace.0)), now.saturating_add(nanos(settings.deadline.0)))
     }
 
-    async fn add(&self, id: &str, request: &DeleteRequest) -> Result<(), DeleteError> {
+    async fn add(&self, id: &str, request: &DeleteRequest) -> Result<StoreDelivery, DeleteError> {
         let exists = |cluster: &ClusterState| matches!(cluster.catalogue().get::<DeleteRequest>(id), Ok(Some(_)));
         self.publish(id, ClusterCommand::create_object(id, request), exists).await
     }
@@ -156,7 +163,7 @@ impl StorageHandle {
         &self,
         id: &str,
         is_visible: impl Fn(&DeleteRequest) -> bool,
-    ) -> Result<(), DeleteError> {
+    ) -> Result<StoreDelivery, DeleteError> {
         let cluster = self.current_cluster().await?;
         let request = cluster
             .catalogue()
@@ -200,7 +207,7 @@ impl StorageHandle {
         id: &str,
         command: ClusterCommand,
         is_applied: impl Fn(&ClusterState) -> bool,
-    ) -> Result<(), DeleteError> {
+    ) -> Result<StoreDelivery, DeleteError> {
         let unconfirmed = |why: String| DeleteError::Unconfirmed { id: id.to_owned(), why };
         change_catalogue(&self.context, command).await.map_err(|error| unconfirmed(error.to_string()))?;
         let mut changes = self.context.state.cluster().subscribe();
@@ -219,8 +226,10 @@ impl StorageHandle {
                 sleep(LEADER_POLL).await;
             }
         };
-        // The stores should have the change even if the cluster is lost next. One that is slow or down gets it later.
-        drop(timeout(limits::STORAGE_REPORT_DEADLINE, join(everywhere, save_everywhere(&self.context))).await);
-        Ok(())
+        let deadline = limits::STORAGE_REPORT_DEADLINE;
+        let (reported, saved) =
+            join(timeout(deadline, everywhere), timeout(deadline, save_everywhere(&self.context))).await;
+        let is_confirmed = saved == Ok(true) && (reported.is_ok() || self.destination().is_none());
+        Ok(if is_confirmed { StoreDelivery::Confirmed } else { StoreDelivery::Pending })
     }
 }

@@ -73,7 +73,7 @@ impl Erasure {
         let known = &mut model.requests[request];
         known.returned = now;
         let (counter, id) = match outcome {
-            Some(Ok(id)) => {
+            Some(Ok((id, _))) => {
                 known.confirmed = now;
                 ("delete confirmed", Some(id))
             }
@@ -101,7 +101,7 @@ impl Erasure {
             let now = Some(model.tick());
             let known = &mut model.requests[request];
             match outcome {
-                Some(Ok(())) => {
+                Some(Ok(_)) => {
                     self.observed.saw("delete cancelled");
                     known.void = now;
                 }

@@ -27,6 +27,26 @@ async fn a_delete_waits_for_an_unmounted_backup_store_and_removes_a_killed_uploa
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delete_and_its_cancellation_warn_of_a_store_that_lacks_them() {
+    let mut world = TestCluster::prepare_single(1);
+    world.start_all().await;
+    world.store(1, "{app=`a`}", &["secret".to_owned()]).await;
+    let (node, store) = (world.url(1), world.path_of("backups"));
+    for has_store in [false, true] {
+        if has_store {
+            world.run(&["backup", "run", &store, "--node", &node]).await;
+            fs::rename(&store, world.path_of("share")).unwrap();
+        }
+        let created = world.command(&["delete", "{app=`a`}", "--since", "1h", "-y", "--node", &node]).await;
+        let id = String::from_utf8_lossy(&created.stdout).split(' ').nth(2).unwrap().to_owned();
+        for output in [created, world.command(&["delete", "cancel", &id, "--node", &node]).await] {
+            let warns = String::from_utf8_lossy(&output.stderr).contains("has not confirmed this change");
+            assert!(output.status.success() && warns == has_store, "{output:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_adoption_through_another_node_does_not_make_the_writer_accept_an_empty_mount_point() {
     let source = Source::start(3, "1h").await;
     source.back_up(1, "backups").await;

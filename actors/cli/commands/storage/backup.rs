@@ -20,6 +20,7 @@ use millpond_core::backup::replay::RestoreRequestGenerator;
 use millpond_core::backup::{BackupManifest, BackupSegmentEntry, DownloadedSegment, SavedDelete, SegmentPage};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ClusterId, ShardId};
+use millpond_core::limits::BACKUP_MANIFESTS_AT_ONCE;
 
 use super::restore::{Ambiguous, unambiguous};
 use crate::cluster::admin::confirm;
@@ -284,8 +285,10 @@ async fn list(store: &BackupStore, url: &BackupStoreUrl, json: bool) -> Result<E
     }
     let (mut wrong, mut rows) = (false, Vec::new());
     let mut deletes = BTreeMap::new();
-    for id in ids {
-        match store.manifest(&id).await {
+    let reads = stream::iter(ids).map(|id| async move { (store.manifest(&id).await, id) });
+    let mut reads = reads.buffered(BACKUP_MANIFESTS_AT_ONCE);
+    while let Some((manifest, id)) = reads.next().await {
+        match manifest {
             Ok(manifest) => {
                 if let Entry::Vacant(entry) = deletes.entry(manifest.cluster) {
                     let saved = store.saved_deletes(manifest.cluster()).await?;

@@ -9,13 +9,13 @@ use axum::body::HttpBody as _;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use millpond_api::deletes::DELETE_ID_HEADER;
+use millpond_api::deletes::{DELETE_ID_HEADER, DELETE_PENDING_HEADER};
 use millpond_core::deletion::newest_timestamp;
 use millpond_core::limits;
 use millpond_core::time::{parse_rfc3339, to_rfc3339};
 
 use self::list::Visibility;
-use super::requests::{DeleteError, NewDelete};
+use super::requests::{DeleteError, NewDelete, StoreDelivery};
 use crate::http::auth::caller_identity;
 use crate::http::common::headers::tenant_header;
 use crate::http::common::params::RequestParams;
@@ -65,10 +65,10 @@ async fn create(storage: StorageHandle, request: Request) -> Result<Response, Re
     let what = describe(&tenant, start, end);
     let (requested_by, restriction) = (principal.name.to_string(), principal.grant.matchers.clone());
     Ok(match storage.create_delete(NewDelete { tenant, requested_by, query, restriction, start, end }).await {
-        Ok(id) => {
+        Ok((id, delivery)) => {
             tracing::info!(name: "delete_requested", id, records = what, "delete request created");
             let detail = format!("create delete request {id} for {what}");
-            audited((StatusCode::NO_CONTENT, [(DELETE_ID_HEADER, id)]).into_response(), detail)
+            audited(([(DELETE_ID_HEADER, id)], changed(delivery)).into_response(), detail)
         }
         // A parse error quotes the query.
         Err(error @ DeleteError::Query(_)) => {
@@ -88,7 +88,7 @@ async fn cancel(storage: StorageHandle, request: Request) -> Result<Response, Re
     let unknown = || RequestError::new(StatusCode::NOT_FOUND, "there is no delete request with this ID");
     let cluster = storage.current_cluster().await?;
     let found = visibility.requests(&cluster, Some(id))?.pop().ok_or_else(unknown)?.value;
-    storage.cancel_delete(id, |request| visibility.includes(request)).await.map_err(|error| {
+    let delivery = storage.cancel_delete(id, |request| visibility.includes(request)).await.map_err(|error| {
         if matches!(error, DeleteError::TooLate { .. }) && params.get("force") == Some("true") {
             return RequestError::bad_request(format!("{error}. `force` cannot stop an erasure that has begun"));
         }
@@ -96,7 +96,14 @@ async fn cancel(storage: StorageHandle, request: Request) -> Result<Response, Re
     })?;
     let what = describe(&found.tenant, found.start, found.end);
     tracing::info!(name: "delete_cancelled", id, records = what, "delete request cancelled");
-    Ok(audited(StatusCode::NO_CONTENT.into_response(), format!("cancel delete request {id} for {what}")))
+    Ok(audited(changed(delivery), format!("cancel delete request {id} for {what}")))
+}
+
+fn changed(delivery: StoreDelivery) -> Response {
+    match delivery {
+        StoreDelivery::Confirmed => StatusCode::NO_CONTENT.into_response(),
+        StoreDelivery::Pending => (StatusCode::NO_CONTENT, [(DELETE_PENDING_HEADER, "true")]).into_response(),
+    }
 }
 
 fn describe(tenant: &str, start: i64, end: i64) -> String {

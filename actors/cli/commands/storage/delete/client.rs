@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use hyper::Method;
-use millpond_api::deletes::{DeleteReport, DeletesReport};
+use millpond_api::deletes::{DELETE_PENDING_HEADER, DeleteReport, DeletesReport};
 use millpond_client::http::HttpResponse;
 use serde::de::DeserializeOwned;
 
@@ -38,7 +38,14 @@ impl DeleteClient {
         let path = &format!("{path}{query}");
         let response =
             self.client.send(&Request { policy, method, path, headers: &headers, body, query: text, is_command }).await;
-        self.client.advise(response, "run `millpond delete list` to see whether the change was made")
+        let response = self.client.advise(response, "run `millpond delete list` to see whether the change was made")?;
+        if response.headers.contains_key(DELETE_PENDING_HEADER) {
+            eprintln!(
+                "warning: the tier or a backup store has not confirmed this change yet, so it may be missed if every node is lost now. \
+                 The cluster keeps trying; `millpond delete status` and `millpond backup list` show what the stores have"
+            );
+        }
+        Ok(response)
     }
 
     pub(super) async fn json<T: DeserializeOwned>(
