@@ -370,7 +370,9 @@ impl SegmentLifecycle {
                 None
             }
         };
-        out.extend(hidden.iter().map(|(segment, _)| Effect::OfferOldest(self.early_drops.offer(segment))));
+        if let Some((segment, disks)) = &hidden {
+            out.push(Effect::OfferOldest(self.early_drops.offer(segment, disks, context.uptime())));
+        }
         let Some(progress) = leader_progress(context) else { return };
         let segments = context.segments();
         if let Some(below) = progress.expired_below(&self.options.retention, &segments, context.removal_time()) {

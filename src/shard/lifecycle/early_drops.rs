@@ -53,13 +53,15 @@ pub(super) struct EarlyDrops {
     unproven: Option<(u64, FullDisks)>,
     /// How many times in a row that never showed.
     failures: u32,
-    /// Whether that has held up a drop since the last offer.
-    is_paused: bool,
 }
 
 impl EarlyDrops {
-    pub(super) fn offer(&mut self, segment: &SegmentMeta) -> DropOffer {
-        if std::mem::take(&mut self.is_paused) { DropOffer::Paused } else { DropOffer::Segment(segment.max_timestamp) }
+    pub(super) fn offer(&mut self, segment: &SegmentMeta, disks: &FullDisks, now: Duration) -> DropOffer {
+        if self.failures > 0 && !self.has_made_room(disks, now) {
+            DropOffer::Paused
+        } else {
+            DropOffer::Segment(segment.max_timestamp)
+        }
     }
 
     /// Returns true if `segment` is to go now. `oldest` is the lowest offer of the node's replicas.
@@ -68,11 +70,7 @@ impl EarlyDrops {
         if self.last.is_some_and(|(to, _)| to == segment.to) {
             return true;
         }
-        if !self.has_made_room(disks, now) {
-            self.is_paused = self.failures > 0;
-            return false;
-        }
-        if !self.is_next(segment, oldest, now) {
+        if !self.has_made_room(disks, now) || !self.is_next(segment, oldest, now) {
             return false;
         }
         self.unproven.get_or_insert_with(|| (0, disks.clone())).0 += segment.bytes;
@@ -123,16 +121,16 @@ mod tests {
     #[test]
     fn drops_that_make_room_on_too_few_disks_become_rare() {
         for (gaining, expected) in [(2, 3_599), (1, 4), (0, 4)] {
-            let (mut drops, mut dropped) = (EarlyDrops::default(), 0);
+            let (mut drops, mut dropped, mut offer) = (EarlyDrops::default(), 0, DropOffer::Paused);
             for now in (0..3_600).map(Duration::from_secs) {
                 let next = segment(dropped);
-                let offer = drops.offer(&next);
                 let free = |node| (NodeId(node), if node <= gaining { dropped * BYTES } else { 0 });
                 let disks = FullDisks { free_bytes: (1..=3).map(free).collect(), needed: 2 };
+                offer = drops.offer(&next, &disks, now);
                 dropped += u64::from(drops.admit(&next, offer, &disks, now));
             }
             assert_eq!(dropped, expected);
-            assert_eq!(drops.offer(&segment(dropped)) == DropOffer::Paused, gaining < 2);
+            assert_eq!(offer == DropOffer::Paused, gaining < 2);
         }
     }
 
