@@ -118,7 +118,8 @@ pub(super) async fn save_in(context: &NodeContext, store: &BackupStore) -> Resul
     if attached.is_none_or(|it| Ownership::of_former_tier(context, "", it.tier_directory()).epoch() > 0) {
         settle_inherited(store, &recoveries, &requests).await.map_err(|error| error.to_string())?;
     }
-    update(store, id, (version, &requests)).await.map_err(|error| error.to_string())
+    let is_gone = |id: &str| matches!(context.state.cluster().current().catalogue().get::<DeleteRequest>(id), Ok(None));
+    update(store, id, (version, &requests), &is_gone).await.map_err(|error| error.to_string())
 }
 
 /// Removes the predecessors' copies of the requests that this cluster has cancelled, and marks those that it no longer can.
@@ -235,10 +236,14 @@ pub(super) fn requests_of(cluster: &ClusterState) -> Result<(RaftIndex, Vec<Vers
     Ok((cluster.catalogue().version::<DeleteRequest>(), requests))
 }
 
+/// Tells whether the catalogue has lost the request with an id since it was read.
+type IsGone<'a> = &'a (dyn Fn(&str) -> bool + Sync);
+
 pub(super) async fn update(
     store: &BackupStore,
     cluster: ClusterId,
     (version, requests): (RaftIndex, &[Versioned<DeleteRequest>]),
+    is_gone: IsGone<'_>,
 ) -> Result<(), BackupStoreError> {
     let listed = store.list_deletes(cluster).await?;
     if listed.is_empty() && requests.iter().all(|request| request.value.selection().is_none()) {
@@ -248,20 +253,29 @@ pub(super) async fn update(
     let is_held = |id: &str, version, created| backups.values().any(|backup| backup.may_hold(id, version, created));
     // A client waits for its new request, which must not take longer with every earlier one.
     let (old, new): (Vec<_>, Vec<_>) = requests.iter().cloned().partition(|request| listed.contains_key(&request.name));
-    apply(store, cluster, reconcile(cluster, (version, &new), &[], is_held)).await?;
+    apply(store, cluster, reconcile(cluster, (version, &new), &[], is_held), is_gone).await?;
     // An unreadable request is saved again if the catalogue still has its query. Otherwise it stays, so that a restore reports it.
     let saved: Vec<_> = store.read_deletes(cluster, listed).await?.into_iter().flatten().collect();
-    apply(store, cluster, reconcile(cluster, (version, &old), &saved, is_held)).await
+    apply(store, cluster, reconcile(cluster, (version, &old), &saved, is_held), is_gone).await
 }
 
 async fn apply(
     store: &BackupStore,
     cluster: ClusterId,
     changes: Vec<SavedDeleteChange>,
+    is_gone: IsGone<'_>,
 ) -> Result<(), BackupStoreError> {
+    // Another visit may have removed a cancelled request meanwhile, and none would follow to remove it again.
+    let is_cancelled = |saved: &SavedDelete| !saved.is_final && is_gone(&saved.id);
     for change in changes {
         match change {
-            SavedDeleteChange::Save(saved) => store.save_delete(&saved).await?,
+            SavedDeleteChange::Save(saved) if is_cancelled(&saved) => {}
+            SavedDeleteChange::Save(saved) => {
+                store.save_delete(&saved).await?;
+                if is_cancelled(&saved) {
+                    store.remove_saved_delete(cluster, &saved.id).await?;
+                }
+            }
             SavedDeleteChange::Remove(id) => store.remove_saved_delete(cluster, &id).await?,
         }
     }

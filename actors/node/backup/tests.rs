@@ -3,13 +3,18 @@
 use std::fs;
 use std::path::PathBuf;
 
-use millpond_core::backup::{BackupAccess, BackupManifest, BackupSegmentEntry, BackupShardEntry, SegmentBackupAction};
+use millpond_core::backup::{
+    BackupAccess, BackupManifest, BackupSegmentEntry, BackupShardEntry, SavedDelete, SegmentBackupAction,
+};
+use millpond_core::cluster::Versioned;
 use millpond_core::config::BackupStoreUrl;
+use millpond_core::deletion::{DeleteRequest, DeleteSelection, DeleteStage};
 use millpond_core::entry::{RaftPosition, SegmentMeta};
-use millpond_core::id::{ClusterId, ClusterVersion, Offset, ShardId};
+use millpond_core::id::{ClusterId, ClusterVersion, Offset, RaftIndex, ShardId};
 use millpond_core::limits;
 
 use super::cleanup::expire_old_backups;
+use super::deletes::update;
 use super::previous::PreviousBackup;
 use super::store::{BackupStore, BackupStoreError};
 
@@ -157,4 +162,30 @@ async fn a_deleted_backup_with_a_damaged_manifest_is_freed_after_the_grace_perio
     assert!(matches!(store.expire(1, 0).await, Err(BackupStoreError::Content { .. })));
     store.expire(1, MUCH_LATER).await.unwrap();
     assert_eq!(["retired", "segments"].map(|dir| store.files(dir).len()), [0, 2]);
+}
+
+#[tokio::test]
+async fn a_request_that_is_cancelled_before_or_while_it_is_saved_does_not_stay_in_the_store() {
+    let store = TestStore::new();
+    store.back_up("a", &segments(0..1), ClusterVersion::SCALING).await;
+    let (query, tenant, requested_by) = ("{app=`a`}".to_owned(), String::new(), String::new());
+    let stage = DeleteStage::Hidden(DeleteSelection { query, restriction: Vec::new(), ends: vec![1], original: None });
+    let request = DeleteRequest {
+        tenant,
+        requested_by,
+        start: 0,
+        end: 0,
+        created: 1,
+        erase_at: 2,
+        deadline: 3,
+        stage,
+        renewed: None,
+    };
+    let version = RaftIndex(5);
+    let requests =
+        ["before", "during", "never"].map(|id| Versioned { name: id.to_owned(), version, value: request.clone() });
+    let is_saved = |id: &str| store.dir.path().join("deletes").join(SavedDelete::object(CLUSTER, id)).exists();
+    let is_gone = |id: &str| id == "before" || id == "during" && is_saved(id);
+    update(&store.store, CLUSTER, (version, &requests), &is_gone).await.unwrap();
+    assert_eq!(requests.map(|request| is_saved(&request.name)), [false, false, true]);
 }

@@ -42,7 +42,7 @@ impl DeleteClient {
         if response.headers.contains_key(DELETE_PENDING_HEADER) {
             eprintln!(
                 "warning: the tier or a backup store has not confirmed this change yet, so it may be missed if every node is lost now. \
-                 The cluster keeps trying; `millpond delete status` and `millpond backup list` show what the stores have"
+                 The cluster keeps trying; `millpond backup list URL --json` shows the requests that a backup store has"
             );
         }
         Ok(response)
