@@ -298,6 +298,14 @@ mod tests {
 
     use super::*;
 
+    /// A child that another test has forked shares the lock until it executes its program.
+    fn wait_for_release(dir: &Path) {
+        let lock = File::open(dir.join(LOCK)).unwrap();
+        for operation in [FlockOperation::LockExclusive, FlockOperation::Unlock] {
+            rustix::fs::flock(&lock, operation).unwrap();
+        }
+    }
+
     #[test]
     fn copy_on_write_file_systems_are_detected() {
         assert_eq!(copy_on_write_name(0x9123_683e), Some("btrfs"));
@@ -322,6 +330,7 @@ mod tests {
         let error = DataDirDisk::open(dir.path()).unwrap_err();
         assert!(error.to_string().contains(&format!("in use by process {}", std::process::id())), "{error}");
         drop(disk);
+        wait_for_release(dir.path());
         DataDirDisk::open(dir.path()).unwrap();
     }
 
@@ -389,6 +398,7 @@ mod tests {
             assert_eq!(wal.maintain().unwrap().space, WalSpaceStatus::Ample);
         }
         drop(wal);
+        wait_for_release(dir.path());
         let recovered = open(2).load(shard, replica).unwrap();
         assert_eq!(recovered.entries, entries);
         assert_eq!(recovered.hard_state.commit, RaftIndex(150));
