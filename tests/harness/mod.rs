@@ -277,9 +277,11 @@ impl TestCluster {
                     replica_nodes.len() != replication_factor || !replica_nodes.is_subset(on)
                 })
                 .collect();
-            let moves = self.members(via).await?.moves;
-            let done = !shards.is_empty() && wrong.is_empty() && moves.is_empty();
-            if done { Ok(()) } else { Err(format!("shards {wrong:?}; moves {moves:?}")) }
+            let members = self.members(via).await?;
+            // The replicas of a wiped node are listed there until their moves begin.
+            let (has_lost, moves) = (members.nodes.iter().any(|node| node.lost > 0), members.moves);
+            let done = !shards.is_empty() && wrong.is_empty() && !has_lost && moves.is_empty();
+            if done { Ok(()) } else { Err(format!("shards {wrong:?}; any lost: {has_lost}; moves {moves:?}")) }
         })
         .await;
     }
