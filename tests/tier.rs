@@ -51,12 +51,7 @@ async fn old_segments_move_to_the_bucket_once_and_every_node_gives_the_same_answ
     node.kill().unwrap();
     fs::remove_dir_all(&node.data).unwrap();
     node.start().unwrap();
-    let (wiped, to) = (tiered.world.url(3), tiered.world.url(1));
-    wait_until("the wiped node is readmitted", WAIT_TIMEOUT, async || {
-        let output = tiered.world.command(&["node", "replace", &wiped, "--to", &to]).await;
-        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
-    })
-    .await;
+    tiered.world.readmit(3, 1).await;
     tiered.world.wait_for_placement(1, 3, &[1, 2, 3].into()).await;
     tiered.world.start_node(3).await;
     // The answers include reads of the node's own replicas, which may lag.

@@ -231,12 +231,7 @@ async fn a_wiped_node_is_replaced_although_its_cluster_file_lists_no_member_and_
         fs::remove_dir_all(&node.data).unwrap();
         node.start().unwrap();
         wait_until("the wiped node responds", WAIT_TIMEOUT, || world.node_report(wiped)).await;
-        // The wiped node may have led the metadata group.
-        wait_until("the wiped node is readmitted", WAIT_TIMEOUT, async || {
-            let output = world.command(&["node", "replace", &world.url(wiped), "--node", &world.url(2)]).await;
-            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
-        })
-        .await;
+        world.readmit(wiped, 2).await;
         world.wait_for_placement(2, 3, &[1, 2, 3].into()).await;
         world.wait_until_ready(wiped).await;
         world.cluster.node(wiped).kill().unwrap();

@@ -157,6 +157,15 @@ impl TestCluster {
         .await;
     }
 
+    /// Readmits a wiped node through `via`, retrying while it starts or the metadata group elects a leader.
+    pub async fn readmit(&self, wiped: u64, via: u64) {
+        wait_until("the wiped node is readmitted", WAIT_TIMEOUT, async || {
+            let output = self.command(&["node", "replace", &self.url(wiped), "--node", &self.url(via)]).await;
+            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+        })
+        .await;
+    }
+
     /// Stops a node gracefully, and checks that it exits with success.
     pub async fn stop_node(&mut self, id: u64) {
         let node = self.cluster.node(id);

@@ -150,8 +150,7 @@ async fn the_stores_of_a_release_get_no_new_key_ring_and_name_the_retention_that
 async fn an_erasure_in_an_upgraded_copy_spares_the_bundles_of_an_original_that_runs_the_release() {
     let tier = tempfile::tempdir().unwrap();
     let url = format!("file://{}", tier.path().display());
-    let tables = format!("[tier]\nurl = '{url}'\nafter = '1s'\n[deletes]\n{URGENT}\n");
-    let mut world = TestCluster::prepare_shards(1, 1, "[limits]\nhead_age_max = '1s'\n", &tables);
+    let mut world = prepare_with_tier(tier.path(), URGENT);
     world.cluster.node(1).executable = Release::by_commit("9c04e4d").binary();
     let (data, node) = (world.cluster.node(1).data.clone(), world.url(1));
     for bundles in 1..=2 {
