@@ -130,8 +130,7 @@ const NODE: &[Rule] = &[
     ("status", "context maintenance metadata peers::call runtime::supervision"),
     (
         "deletes",
-        "backup context context::messages context::state maintenance metadata shards::state_machine shards::wal_writer \
-         stores::ownership tier",
+        "backup context context::messages context::state maintenance metadata shards::state_machine shards::wal_writer tier",
     ),
     ("http::route_table", "http::common http::error"),
     ("ingest::streams", "context http::error ingest ingest::handler listeners::warnings runtime::env"),

@@ -108,9 +108,10 @@ impl Decoy {
         (!is_whole || !self.is_trusted(term)).then_some(Self { nonce, since, trusted_through: Some(term), ..*self })
     }
 
-    /// Returns for how long the inherited bundles must still stay, if the settings allow a `wait`.
-    pub fn time_left(&self, wait: Duration, now: i64) -> Option<Duration> {
-        let wait = wait.min(TIER_SWEEP_INTERVAL);
+    /// Returns for how long the inherited bundles must still stay. No setting shortens that, because a copy has settings of its own,
+    /// and a cloned disk cannot be told from an upgrade in place.
+    pub fn time_left(&self, now: i64) -> Option<Duration> {
+        let wait = TIER_SWEEP_INTERVAL;
         let left = Duration::from_nanos(self.since.saturating_add(nanos(wait)).saturating_sub(now).try_into().ok()?);
         // A clock that was far ahead must not hold them for good.
         (!left.is_zero() && left <= 2 * wait).then_some(left)
@@ -193,9 +194,9 @@ mod tests {
     #[test]
     fn a_start_restarts_the_wait_until_the_upgrade_is_finished() {
         let finished = stored(0).successor(&[], Term(u64::MAX), 2, 0).unwrap();
-        let left =
-            |decoy: Decoy| decoy.after_start(100, Duration::from_nanos(3)).time_left(Duration::from_nanos(10), 100);
-        assert_eq!([left(stored(0)), left(finished)], [Some(Duration::from_nanos(7)), None]);
+        let (now, uptime) = (nanos(2 * TIER_SWEEP_INTERVAL), TIER_SWEEP_INTERVAL / 4);
+        let left = |decoy: Decoy| decoy.after_start(now, uptime).time_left(now);
+        assert_eq!([left(stored(0)), left(finished)], [Some(3 * uptime), None]);
     }
 
     #[test]
@@ -222,12 +223,11 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_lasts_at_most_a_day_and_a_successor_restarts_it_only_if_the_decoy_is_gone() {
+    fn the_wait_lasts_a_day_and_a_successor_restarts_it_only_if_the_decoy_is_gone() {
         let (day, next) =
             (nanos(TIER_SWEEP_INTERVAL), |names: &[String]| stored(0).successor(names, Term(6), 2, 9).unwrap());
-        assert_eq!(next(&stored(0).objects()).time_left(7 * TIER_SWEEP_INTERVAL, day), None);
-        assert_eq!(next(&[]).time_left(7 * TIER_SWEEP_INTERVAL, day), Some(Duration::from_nanos(9)));
-        assert_eq!(stored(9).time_left(Duration::ZERO, 0), None);
-        assert_eq!(stored(365 * day).time_left(TIER_SWEEP_INTERVAL, day), None);
+        assert_eq!(next(&stored(0).objects()).time_left(day), None);
+        assert_eq!(next(&[]).time_left(day), Some(Duration::from_nanos(9)));
+        assert_eq!(stored(365 * day).time_left(day), None);
     }
 }

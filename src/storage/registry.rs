@@ -29,7 +29,6 @@ const IDENTITY: &str = "identity";
 const LOCAL_REPLICAS: &str = "roster";
 const GENERATIONS: &str = "ages";
 const QUARANTINE: &str = "aside";
-const MOVED: &str = "moved";
 
 /// The number of times that each value is committed, because redb keeps two commits.
 const COMMITS: usize = 2;
@@ -114,15 +113,6 @@ impl NodeMetadataFile {
     /// Durably stores the generation counters that detect a stale copy of the data directory.
     pub fn set_generations(&mut self, generations: &[u8]) -> Result<(), SnapshotError> {
         self.set(GENERATIONS, generations)
-    }
-
-    /// Returns true if any run may have used other files or another machine than the run before it.
-    pub fn may_have_moved(&mut self) -> Result<bool, SnapshotError> {
-        Ok(self.read(MOVED)?.is_some())
-    }
-
-    pub fn mark_as_moved(&mut self) -> Result<(), SnapshotError> {
-        self.set(MOVED, &[1])
     }
 
     /// Returns the reason to quarantine the data directory, or `None` if it is not marked for quarantine.

@@ -232,8 +232,8 @@ fn prepare_with_tier(tier: &Path, deletes: &str) -> TestCluster {
 }
 
 /// Returns a running node of 0.2.0 with one tiered record.
-async fn idle_release(tier: &Path) -> TestCluster {
-    let mut world = prepare_with_tier(tier, "grace = '0s'");
+async fn idle_release(tier: &Path, deletes: &str) -> TestCluster {
+    let mut world = prepare_with_tier(tier, deletes);
     world.cluster.node(1).executable = Release::by_commit("9c04e4d").binary();
     world.start_all().await;
     world.store(1, STREAM, &["kept".to_owned()]).await;
@@ -244,7 +244,7 @@ async fn idle_release(tier: &Path) -> TestCluster {
 
 /// Returns that node, stopped, and a running copy of it that has left its decoy in the tier.
 async fn idle_release_and_upgraded_copy(tier: &Path, deletes: &str) -> [TestCluster; 2] {
-    let (mut original, mut copy) = (idle_release(tier).await, prepare_with_tier(tier, deletes));
+    let (mut original, mut copy) = (idle_release(tier, deletes).await, prepare_with_tier(tier, deletes));
     let [from, to] = [&mut original, &mut copy].map(|world| world.cluster.node(1).data.clone());
     original.cluster.node(1).kill().unwrap();
     assert!(std::process::Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
@@ -289,9 +289,7 @@ async fn an_upgraded_copy_notices_an_original_that_writes_neither_markers_nor_bu
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn a_cluster_that_was_rolled_back_to_the_release_does_not_take_itself_for_a_copy() {
     let tier = tempfile::tempdir().unwrap();
-    let (mut world, old) = (idle_release(tier.path()).await, Release::by_commit("9c04e4d").binary());
-    // A slow first start looks like a move.
-    world.switch_to(1, &old).await;
+    let (mut world, old) = (idle_release(tier.path(), URGENT).await, Release::by_commit("9c04e4d").binary());
     world.switch_to(1, this_build()).await;
     await_files(tier.path(), "README", 1).await;
     world.switch_to(1, &old).await;
@@ -328,14 +326,15 @@ async fn a_request_that_is_due_stays_hidden_until_an_original_could_have_swept_u
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn a_copy_at_its_originals_address_waits_for_a_sweep_despite_a_short_grace_period_and_a_restart() {
     let tier = tempfile::tempdir().unwrap();
-    let mut world = idle_release(tier.path()).await;
+    let mut world = idle_release(tier.path(), "grace = '0s'").await;
     world.cluster.node(1).kill().unwrap();
     let (data, node, segments) = (world.cluster.node(1).data.clone(), world.url(1), files(tier.path(), ".blocks"));
     let original = data.with_extension("original");
     std::fs::rename(&data, &original).unwrap();
     assert!(std::process::Command::new("cp").arg("-a").args([original, data]).status().unwrap().success());
-    this_build().clone_into(&mut world.cluster.node(1).executable);
+    // After a run of the release, nothing on this machine shows that the files were copied.
     world.start_all().await;
+    world.switch_to(1, this_build()).await;
     world.switch_to(1, this_build()).await;
     world.run(&["upgrade", "finish", "--node", &node]).await;
     world.run(&["delete", STREAM, "--since", "1d", "--yes", "--node", &node]).await;

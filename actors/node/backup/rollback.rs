@@ -20,7 +20,7 @@ use super::store::{BackupStore, BackupStoreError};
 use super::{claims, peer};
 use crate::context::NodeContext;
 use crate::metadata::catalogue::CatalogueError;
-use crate::stores::ownership::{Ownership, OwnershipError, UpgradeStage, check_adopted, decoy_wait, sweep_facts};
+use crate::stores::ownership::{Ownership, OwnershipError, UpgradeStage, check_adopted, sweep_facts};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RollbackSign {
@@ -44,8 +44,15 @@ pub enum RollbackSign {
 
 type Outcome = Result<(), RollbackSign>;
 
-/// Fails if any store has a sign, or if an original has had less than `wait` to give one.
-pub(crate) async fn check(context: &NodeContext, needs_proof: bool, wait: Duration) -> Outcome {
+/// Whether a check fails until an original that writes no markers has had the time to remove a [`Decoy`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DecoyWait {
+    Require,
+    Skip,
+}
+
+/// Fails if any store has a sign.
+pub(crate) async fn check(context: &NodeContext, needs_proof: bool, wait: DecoyWait) -> Outcome {
     // Before the upgrade, no store can prove anything, and other nodes may not know the request.
     let is_upgraded = Ownership::of_tier(context).is_supported();
     let needs_proof = needs_proof && is_upgraded;
@@ -77,7 +84,7 @@ pub(crate) async fn check(context: &NodeContext, needs_proof: bool, wait: Durati
     check_original(context, wait).await
 }
 
-async fn check_original(context: &NodeContext, wait: Duration) -> Outcome {
+async fn check_original(context: &NodeContext, wait: DecoyWait) -> Outcome {
     if has_original(context, false, wait).await? {
         return Err(Ownership::of_tier(context).foreign_bundles().into());
     }
@@ -88,7 +95,7 @@ async fn check_original(context: &NodeContext, wait: Duration) -> Outcome {
 pub(crate) async fn has_original(
     context: &NodeContext,
     is_adopting: bool,
-    wait: Duration,
+    wait: DecoyWait,
 ) -> Result<bool, RollbackSign> {
     let is_used = context.tier.recorded_url().is_some() && context.tier.ignored_url().is_none();
     let Some(directory) = context.tier.directory().filter(|_| is_used) else { return Ok(false) };
@@ -116,9 +123,9 @@ pub(crate) async fn has_original(
     if !is_adopting && decoys.is_empty() {
         return Ok(false);
     }
-    let (decoys, may_wait) = (&decoys, !wait.is_zero() && UpgradeStage::of(context) != UpgradeStage::Mixed);
+    let (decoys, may_wait) = (&decoys, wait == DecoyWait::Require && UpgradeStage::of(context) != UpgradeStage::Mixed);
     let undecided = || RollbackSign::Undecided { url: context.tier.url().unwrap_or_default() };
-    if may_wait && decoys.values().any(|decoy| decoy.time_left(wait, now).is_some()) {
+    if may_wait && decoys.values().any(|decoy| decoy.time_left(now).is_some()) {
         return Err(undecided());
     }
     let shows_original = |shard| async move {
@@ -160,8 +167,7 @@ pub(crate) async fn check_new_key_ring(context: &NodeContext, backups: Option<&B
     }
     // An erasure has had its wait, and must not miss its deadline.
     let is_erasing = context.state.deletes().active().is_ok_and(|it| !it.erasing.is_empty() || !it.purging.is_empty());
-    let wait = decoy_wait(context, context.removal_delay().min(config.cluster.deletes.grace.0));
-    check_original(context, if is_erasing { Duration::ZERO } else { wait }).await
+    check_original(context, if is_erasing { DecoyWait::Skip } else { DecoyWait::Require }).await
 }
 
 async fn ask_writer(context: &NodeContext, node: NodeId, url: String, needs_proof: bool) -> Outcome {

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
 use millpond_core::cluster::{ClusterCommand, ClusterState, NodeIdentity, StaleDataDirDetector};
@@ -23,8 +22,6 @@ use crate::shards::local_replicas::{LocalReplicaState, PersistedReplicaList};
 /// A boot id identifies one run of the process. It is the current time in nanoseconds, but at least the previous id plus a random step.
 /// This right shift limits the step to about a millisecond.
 const BOOT_SPREAD_SHIFT: u32 = 44;
-/// The first run reads the clock for its boot id just before it creates the directory.
-const CREATION_DELAY_MAX: Duration = Duration::from_millis(500);
 /// The subdirectory that holds a removed node's data while it is being deleted.
 const DISCARDED: &str = "discarded";
 
@@ -45,10 +42,6 @@ pub struct DataDir {
     /// The number of shards in the registry, or 0 if this node knows of no added shards.
     pub stored_shard_count: u32,
     pub report: WalRecoveryReport,
-    /// Whether it may have been copied from where it was created.
-    pub may_have_moved: bool,
-    /// The boot id of the last run, or 0.
-    last_boot: BootId,
 }
 
 impl DataDir {
@@ -80,9 +73,8 @@ impl DataDir {
                 Some(_) => {}
             }
         }
-        let last_boot = identity.boot;
         // The random part keeps the boot ids of this directory and of a copy of it distinct, even if the clock went back.
-        let next = last_boot.0 + 1 + (random[2] >> BOOT_SPREAD_SHIFT);
+        let next = identity.boot.0 + 1 + (random[2] >> BOOT_SPREAD_SHIFT);
         identity.boot = BootId(u64::try_from(now).unwrap_or(0).max(next));
         identity.write(&mut registry).map_err(BootError::of_registry)?;
         let (mut wal, report) = Wal::open(Arc::clone(disk), options, random[2])?;
@@ -111,21 +103,7 @@ impl DataDir {
             shards,
             stored_shard_count,
             report,
-            may_have_moved: false,
-            last_boot,
         })
-    }
-
-    /// Records for good if the last run began before the files were here, or before the machine started. Blocks.
-    pub(super) fn check_place(&mut self, in_place_since: Option<SystemTime>) -> Result<(), BootError> {
-        let last_start = SystemTime::UNIX_EPOCH + Duration::from_nanos(self.last_boot.0) + CREATION_DELAY_MAX;
-        self.may_have_moved = self.registry.may_have_moved()?;
-        if !self.may_have_moved && self.last_boot != BootId(0) && in_place_since.is_none_or(|since| since > last_start)
-        {
-            self.registry.mark_as_moved()?;
-            self.may_have_moved = true;
-        }
-        Ok(())
     }
 
     /// Fails if the cluster was formed with a different number of shards. Routing depends on that number, even after shards were added.

@@ -63,10 +63,8 @@ pub async fn boot_at(config: Config, build: BuildVersions, clock: Arc<dyn Clock>
     let faults = config.node.fault_injection.then(|| FaultFiles::of(Path::new(&folder)));
     let disk_faults = faults.clone();
     let opened = tokio::task::spawn_blocking(move || {
-        let disk = DataDirDisk::open(Path::new(&folder))?.with_faults(disk_faults);
-        let (in_place_since, disk): (_, Arc<dyn Disk>) = (disk.in_place_since(), Arc::new(disk));
-        let mut data_dir = DataDir::open(&disk, node, options, now, seeds)?;
-        data_dir.check_place(in_place_since)?;
+        let disk: Arc<dyn Disk> = Arc::new(DataDirDisk::open(Path::new(&folder))?.with_faults(disk_faults));
+        let data_dir = DataDir::open(&disk, node, options, now, seeds)?;
         let WalRecoveryReport { files, records, torn_tail } = &data_dir.report;
         let cut = torn_tail.as_ref().map(|(file, offset)| format!("{file} at {offset}"));
         tracing::info!(
@@ -149,7 +147,7 @@ pub fn assemble(
     listening: Option<ListenerSockets>,
 ) -> Node {
     let BootHandles { tree, state: node_state, links, build } = handles;
-    let DataDir { wal, registry, disk, identity, generations, stored_shard_count, may_have_moved, .. } = data_dir;
+    let DataDir { wal, registry, disk, identity, generations, stored_shard_count, .. } = data_dir;
     node_state.shards().set_stored_count(stored_shard_count);
     node_state.peers().set_supported_version(config.node.id, ClusterVersion(build.protocol.newest));
     let plan = env.knobs.memory.unwrap_or_else(|| NodeMemoryLimits::new(config.node.memory_bytes.0));
@@ -160,7 +158,6 @@ pub fn assemble(
         config: watch::Sender::new(Arc::new(config)),
         build: Arc::new(build),
         data_dir_id: identity.identity.store,
-        may_have_moved,
         group_dirs: GroupDirQueues::default(),
         env: Env { disk: transfers.protect_leased_files(Arc::new(timed)), ..env },
         log_writer: tree.register("log-writer", Some(ROOT)),

@@ -51,8 +51,6 @@ pub struct NodeHandles {
     pub build: Arc<BuildVersions>,
     /// The id of this node's data directory.
     pub data_dir_id: DataDirId,
-    /// Whether the data directory may have been copied from where it was created.
-    pub may_have_moved: bool,
     /// The queues that serialize file work in the directory of each local replica.
     pub group_dirs: GroupDirQueues,
     /// The clock, randomness, disk, network and thread pools.

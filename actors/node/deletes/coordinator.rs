@@ -4,7 +4,6 @@
 //! Every change names the version that it replaces, so a deposed leader or a concurrent cancellation cannot be overwritten.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use millpond_core::cluster::{ClusterState, ErasureWaits, StorageReports, Versioned};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
@@ -14,14 +13,13 @@ use millpond_core::time::nanos;
 use tokio::time::Instant;
 
 use super::rules;
-use crate::backup::rollback::{self, RollbackSign};
+use crate::backup::rollback::{self, DecoyWait, RollbackSign};
 use crate::backup::saver::DeleteSaver;
 use crate::context::retention::settled::Recorder;
 use crate::maintenance::control::fence_all;
 use crate::maintenance::job::{Job, Worker};
 use crate::maintenance::progress::Progress;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, record_settings};
-use crate::stores::ownership::decoy_wait;
 
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
@@ -149,7 +147,7 @@ impl Coordinator {
             open.retain(|it| !is_hidden(it) || is_over(it) == is_urgent);
             // A rollback begins with a start. For a later request, an outage of a store is no sign of one.
             let needs_proof = nanos(context.state.uptime()) < age.max(nanos(grace));
-            let wait = if is_urgent { Duration::ZERO } else { decoy_wait(context, grace) };
+            let wait = if is_urgent { DecoyWait::Skip } else { DecoyWait::Require };
             let sign = rollback::check(context, needs_proof, wait).await.err();
             self.rollback = sign.as_ref().map(|why| (Instant::now(), why.to_string()));
             if let Some(RollbackSign::Undecided { .. }) = sign {

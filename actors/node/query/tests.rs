@@ -111,7 +111,6 @@ impl TestNode {
             build: Arc::default(),
             config: tokio::sync::watch::Sender::new(Arc::new(Config::single())),
             data_dir_id: DataDirId(1),
-            may_have_moved: false,
             group_dirs: GroupDirQueues::default(),
             env,
             state,

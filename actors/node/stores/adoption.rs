@@ -1,7 +1,6 @@
 //! Makes this cluster the owner of its tier, of a former tier or of a backup store, after checking what the store has and it lacks.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use millpond_api::backup::{AdoptRequest, LaterDeletes};
 use millpond_core::backup::{SavedDelete, ancestors};
@@ -20,8 +19,9 @@ use super::StoreChangeError::{Refused, Unavailable};
 use super::{Outcome, hidden_deletes};
 use crate::backup::deletes::horizons;
 use crate::backup::locations::{self, BackupLocation};
+use crate::backup::rollback::{self, DecoyWait};
 use crate::backup::store::BackupStoreError;
-use crate::backup::{claims, peer, rollback};
+use crate::backup::{claims, peer};
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::fence_all;
 use crate::runtime::env::store::{ObjectStore, StoreErrorKind};
@@ -140,7 +140,7 @@ impl StorageHandle {
     pub async fn adopt_store(&self, url: &BackupStoreUrl, request: &AdoptRequest) -> Outcome<Adoption> {
         let cluster = self.current_cluster().await?;
         let hidden = hidden_deletes(&cluster)?;
-        if !hidden.is_empty() && rollback::check(&self.context, true, Duration::ZERO).await.is_err() {
+        if !hidden.is_empty() && rollback::check(&self.context, true, DecoyWait::Skip).await.is_err() {
             self.renew_grace(&hidden).await?;
         }
         let mut adoption = Adoption::default();
@@ -173,7 +173,7 @@ impl StorageHandle {
         let checked = ownership.check(&*store).await;
         let mut other = read_description(&*store, directory.id, request).await?;
         let undescribed = match checked {
-            _ if rollback::has_original(&self.context, true, Duration::ZERO)
+            _ if rollback::has_original(&self.context, true, DecoyWait::Skip)
                 .await
                 .map_err(|why| Unavailable(why.to_string()))? =>
             {

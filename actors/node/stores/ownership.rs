@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join};
@@ -11,7 +10,6 @@ use millpond_core::cluster::{
     ClusterCommand, Marker, NotOwned, StoreClaim, SweepFacts, UnaccountedObjects, UndecodableObject, Versioned,
 };
 use millpond_core::id::{ClusterId, ClusterVersion, NodeId};
-use millpond_core::limits::TIER_SWEEP_INTERVAL;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::context::{MetadataUnreachable, NodeContext};
@@ -85,18 +83,6 @@ pub fn sweep_facts(context: &NodeContext, directory: ClusterId) -> Result<SweepF
         now: context.now(),
         ..SweepFacts::default()
     })
-}
-
-/// Returns true if the node has kept its files, its running machine and its address, which a copy rarely can.
-pub(crate) fn is_in_place(context: &NodeContext) -> bool {
-    let (node, cluster) = (context.env.node, context.state.cluster().current());
-    let addresses = cluster.members().get(&node).zip(context.config().cluster.peer_address(node));
-    !context.may_have_moved && addresses.is_none_or(|(joined, address)| joined.address == address)
-}
-
-/// Returns for how long to wait for the sweep of an original that writes no markers. The settings `allow` less only for a node in place.
-pub(crate) fn decoy_wait(context: &NodeContext, allow: Duration) -> Duration {
-    if is_in_place(context) { allow } else { TIER_SWEEP_INTERVAL }
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -8,7 +8,6 @@ use std::io::{self, IoSlice, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
 
 use millpond_core::class::ErrorClass;
 use millpond_core::limits;
@@ -55,7 +54,7 @@ pub struct DataDirDisk {
     /// A cache of descriptors for the files that are opened read-only.
     open_files: FileDescriptorCache,
     /// The lock file, which keeps the data directory locked until it is dropped.
-    lock: File,
+    _lock: File,
     faults: Option<FaultFiles>,
 }
 
@@ -89,19 +88,12 @@ impl DataDirDisk {
             );
         }
         let max_open = (descriptors::raise() / limits::SEGMENTS_OPEN_SHARE).clamp(1, limits::SEGMENTS_OPEN_MAX);
-        Ok(Self { root: root.to_owned(), open_files: FileDescriptorCache::new(max_open), lock, faults: None })
+        Ok(Self { root: root.to_owned(), open_files: FileDescriptorCache::new(max_open), _lock: lock, faults: None })
     }
 
     #[must_use]
     pub fn with_faults(self, faults: Option<FaultFiles>) -> Self {
         Self { faults, ..self }
-    }
-
-    /// Returns since when these very files have been here and this machine has run, if the system tells both.
-    pub fn in_place_since(&self) -> Option<SystemTime> {
-        let uptime = fs::read_to_string("/proc/uptime").ok()?.split('.').next()?.parse().ok()?;
-        let booted = SystemTime::now().checked_sub(Duration::from_secs(uptime))?;
-        Some(self.lock.metadata().ok()?.created().ok()?.max(booted))
     }
 
     pub fn root(&self) -> &Path {

@@ -144,7 +144,6 @@ async fn node(
         build: Arc::default(),
         config: tokio::sync::watch::Sender::new(Arc::new(Config::single())),
         data_dir_id: DataDirId(u128::from(node.0)),
-        may_have_moved: false,
         group_dirs: GroupDirQueues::default(),
         state,
         log_writer: tree.register("log-writer", Some(ROOT)),

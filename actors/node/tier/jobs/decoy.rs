@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::backup::claims::check_name;
 use crate::maintenance::job::{JobError, Worker};
 use crate::metadata::catalogue::change_catalogue;
-use crate::stores::ownership::{TierUse, UpgradeStage, decoy_wait, is_in_place};
+use crate::stores::ownership::{TierUse, UpgradeStage};
 
 const TEXT: &[u8] = b"Millpond uses this directory to notice another cluster in its tier. Keep it with the data.\n";
 
@@ -82,9 +82,9 @@ impl<'a> ShardDecoy<'a> {
                 let command = self.record.as_ref().map_or_else(create, |old| old.replace(&decoy));
                 change_catalogue(context, command).await.map_err(JobError::waiting)?;
             }
-            let left = decoy.time_left(decoy_wait(context, context.removal_delay()), context.now());
+            let left = decoy.time_left(context.now());
             // Without a decoy, the time that has passed proves nothing.
-            let retry = (verdict.is_missing && !is_in_place(context)).then_some(TIER_OWNER_INTERVAL);
+            let retry = verdict.is_missing.then_some(TIER_OWNER_INTERVAL);
             verdict.held_until = left.or(retry).map(|left| Instant::now() + left);
         }
         if may_write {
