@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use millpond_base::deletion::DeleteRequest;
+use millpond_base::deletion::{DeleteRequest, DeleteStage};
 use millpond_base::id::{ClusterId, ShardId, Term};
 use millpond_base::limits::TIER_SWEEP_INTERVAL;
 use millpond_base::time::nanos;
@@ -141,6 +141,20 @@ fn longest_wait(request: &DeleteRequest) -> i64 {
 impl ErasureWaits {
     pub const NAME: &str = "decoys";
 
+    pub fn of(catalogue: &Catalogue) -> Result<Self, UndecodableObject> {
+        Ok(catalogue.get(Self::NAME)?.map(|it| it.value).unwrap_or_default())
+    }
+
+    /// Returns true if an erasure has begun and may wait no longer. Its stage alone proves no wait, because a copy inherits that.
+    pub fn is_any_urgent(catalogue: &Catalogue) -> Result<bool, UndecodableObject> {
+        let waits = Self::of(catalogue)?;
+        let is_urgent = |it: Versioned<DeleteRequest>| {
+            matches!(it.value.stage, DeleteStage::Erasing { .. } | DeleteStage::Purging { .. })
+                && waits.is_over(&it.name, &it.value)
+        };
+        waits.0.keys().try_fold(false, |any, id| Ok(any || catalogue.get(id)?.is_some_and(is_urgent)))
+    }
+
     /// Counts the time since the last call towards a request's wait. That happens in steps, to cause few writes.
     pub fn count(&mut self, id: &str, request: &DeleteRequest, now: i64, uptime: Duration) {
         let wait = self.0.entry(id.to_owned()).or_insert(ErasureWait { waited: 0, counted_at: now });
@@ -161,8 +175,6 @@ impl ErasureWaits {
 
 #[cfg(test)]
 mod tests {
-    use millpond_base::deletion::DeleteStage;
-
     use super::*;
 
     fn stored(now: i64) -> Decoy {

@@ -347,6 +347,33 @@ async fn a_copy_at_its_originals_address_waits_for_a_sweep_despite_a_short_grace
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
+async fn a_copy_that_inherits_an_erasure_waits_for_a_sweep_unless_the_deadline_is_near() {
+    for deletes in ["grace = '0s'", URGENT] {
+        let tier = tempfile::tempdir().unwrap();
+        let mut world = idle_release(tier.path(), deletes).await;
+        let (node, segment, aside) = (world.url(1), files(tier.path(), ".blocks").remove(0), world.path_of("aside"));
+        // Without its bundle, the release cannot finish the erasure.
+        std::fs::rename(segment.parent().unwrap(), &aside).unwrap();
+        let request = format!("/loki/api/v1/delete?query=%7Bapp%3D%60a%60%7D&start={}", now() / 1_000_000_000 - 3_600);
+        assert_eq!(world.post_with(1, &request, &[JSON], "").await.status, 204);
+        await_deletes(&world, r#""stage":"erasing""#).await;
+        world.cluster.node(1).kill().unwrap();
+        std::fs::rename(&aside, segment.parent().unwrap()).unwrap();
+        this_build().clone_into(&mut world.cluster.node(1).executable);
+        world.start_all().await;
+        if deletes != URGENT {
+            await_deletes(&world, "after an upgrade from 0.2.0").await;
+            assert!(segment.exists());
+            world.run(&["upgrade", "finish", "--node", &node]).await;
+            world.run(&["store", "adopt", tier.path().to_str().unwrap(), "--node", &node]).await;
+        }
+        await_deletes(&world, r#""stage":"done""#).await;
+        assert!(!segment.exists());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn an_upgraded_copy_with_a_key_begins_no_key_ring_before_an_original_could_have_swept() {
     let tier = tempfile::tempdir().unwrap();
     let [_, mut copy] = idle_release_and_upgraded_copy(tier.path(), "grace = '0s'").await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, TryFutureExt as _, try_join_all};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use millpond_core::backup::wire::ExtendedRequest;
-use millpond_core::cluster::{Decoy, NotOwned, SweepFacts, UnaccountedObjects};
+use millpond_core::cluster::{Decoy, ErasureWaits, NotOwned, SweepFacts, UnaccountedObjects};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::entry::TierEntry;
 use millpond_core::id::{NodeId, ShardId, Term};
@@ -33,7 +33,7 @@ pub enum RollbackSign {
     #[error("{0}")]
     Shard(String),
     #[error(
-        "after an upgrade from 0.2.0, erasure and the start of encryption wait for up to a day, in case this cluster is a copy. If it is not, you may finish the upgrade and run `millpond store adopt {url}`"
+        "after an upgrade from 0.2.0, erasure and the start of encryption wait for up to a day, in case this cluster is a copy. If it is not, `millpond store adopt {url}` ends that wait, once the upgrade is finished"
     )]
     Undecided { url: String },
     #[error("{url} did not respond")]
@@ -165,9 +165,9 @@ pub(crate) async fn check_new_key_ring(context: &NodeContext, backups: Option<&B
     {
         return Ok(());
     }
-    // An erasure has had its wait, and must not miss its deadline.
-    let is_erasing = context.state.deletes().active().is_ok_and(|it| !it.erasing.is_empty() || !it.purging.is_empty());
-    check_original(context, if is_erasing { DecoyWait::Skip } else { DecoyWait::Require }).await
+    let is_urgent =
+        ErasureWaits::is_any_urgent(context.state.cluster().current().catalogue()).map_err(CatalogueError::from)?;
+    check_original(context, if is_urgent { DecoyWait::Skip } else { DecoyWait::Require }).await
 }
 
 async fn ask_writer(context: &NodeContext, node: NodeId, url: String, needs_proof: bool) -> Outcome {

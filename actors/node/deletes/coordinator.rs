@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use millpond_core::cluster::{ClusterState, ErasureWaits, StorageReports, Versioned};
+use millpond_core::cluster::{ClusterState, Decoy, ErasureWaits, StorageReports, Versioned};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::id::{ClusterVersion, RaftIndex, ShardId};
 use millpond_core::limits;
@@ -33,7 +33,7 @@ pub(crate) struct Coordinator {
     /// When this node first saw that each request's records were erased, by its version.
     erased_since: BTreeMap<RaftIndex, Instant>,
     /// The last sign of a rollback, and when it was seen.
-    rollback: Option<(Instant, String)>,
+    rollback: Option<(Instant, RollbackSign)>,
 }
 
 impl Job for Coordinator {
@@ -96,6 +96,7 @@ impl Coordinator {
         } else {
             Ok(())
         };
+        self.count_waits(worker, &open).await.map_err(|error| error.to_string())?;
         open.retain(|request| outcome.is_ok() || !is_hidden(request));
         self.erased_since.retain(|version, _| open.iter().any(|request| request.version == *version));
         for request in open {
@@ -137,32 +138,34 @@ impl Coordinator {
         open: &mut Vec<Versioned<DeleteRequest>>,
     ) -> Result<(), String> {
         if self.rollback.as_ref().is_none_or(|(at, _)| at.elapsed() >= limits::BACKUP_DELETES_RETRY) {
-            let (context, now) = (worker.context(), worker.storage.now());
+            let context = worker.context();
             let (cluster, grace) = (context.state.cluster().current(), context.config().cluster.deletes.grace.0);
-            let waits =
-                cluster.catalogue().get::<ErasureWaits>(ErasureWaits::NAME).map_err(|error| error.to_string())?;
-            let waits = waits.map(|it| it.value).unwrap_or_default();
+            let waits = ErasureWaits::of(cluster.catalogue()).map_err(|error| error.to_string())?;
             let is_over = |it: &Versioned<DeleteRequest>| is_hidden(it) && waits.is_over(&it.name, &it.value);
             let is_urgent = open.iter().any(is_over);
             open.retain(|it| !is_hidden(it) || is_over(it) == is_urgent);
             // A rollback begins with a start. For a later request, an outage of a store is no sign of one.
             let needs_proof = nanos(context.state.uptime()) < age.max(nanos(grace));
             let wait = if is_urgent { DecoyWait::Skip } else { DecoyWait::Require };
-            let sign = rollback::check(context, needs_proof, wait).await.err();
-            self.rollback = sign.as_ref().map(|why| (Instant::now(), why.to_string()));
-            if let Some(RollbackSign::Undecided { .. }) = sign {
-                let mut next = waits.clone();
-                next.retain(|id| matches!(cluster.catalogue().get(id), Ok(Some(it)) if is_hidden(&it)));
-                for request in open.iter().filter(|it| is_hidden(it)) {
-                    next.count(&request.name, &request.value, now, context.state.uptime());
-                }
-                if next != waits {
-                    let record = cluster.catalogue().put(ErasureWaits::NAME, &next);
-                    change_catalogue(context, record).await.map_err(|error| error.to_string())?;
-                }
+            self.rollback = rollback::check(context, needs_proof, wait).await.err().map(|sign| (Instant::now(), sign));
+        }
+        self.rollback.as_ref().map_or(Ok(()), |(_, sign)| Err(sign.to_string()))
+    }
+
+    /// Records for how long the `due` requests have waited for the decoys. After the first stage, the sweeps do that waiting.
+    async fn count_waits(&self, worker: &Worker, due: &[Versioned<DeleteRequest>]) -> Result<(), CatalogueError> {
+        let (context, cluster) = (worker.context(), worker.context().state.cluster().current());
+        let (catalogue, waits) = (cluster.catalogue(), ErasureWaits::of(cluster.catalogue())?);
+        let is_undecided = matches!(self.rollback, Some((_, RollbackSign::Undecided { .. })));
+        let has_decoys = catalogue.list::<Decoy>("").next().is_some();
+        let mut next = waits.clone();
+        for request in due.iter().filter(|it| if is_hidden(it) { is_undecided } else { has_decoys }) {
+            if !waits.is_over(&request.name, &request.value) {
+                next.count(&request.name, &request.value, worker.storage.now(), context.state.uptime());
             }
         }
-        self.rollback.clone().map_or(Ok(()), |(_, why)| Err(why))
+        next.retain(|id| matches!(catalogue.get::<DeleteRequest>(id), Ok(Some(it)) if !it.value.is_done()));
+        if next == waits { Ok(()) } else { change_catalogue(context, catalogue.put(ErasureWaits::NAME, &next)).await }
     }
 
     /// Returns the stage that a request may enter now, after doing what that needs.

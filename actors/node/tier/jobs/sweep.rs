@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use millpond_core::cluster::{ClusterCommand, Decoy, SweepFacts, UnaccountedObjects};
+use millpond_core::cluster::{ClusterCommand, Decoy, ErasureWaits, SweepFacts, UnaccountedObjects};
 use millpond_core::entry::{RaftPosition, TierEntry};
 use millpond_core::id::ShardId;
 use millpond_core::limits;
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::decoy::{ShardDecoy, Verdict};
 use super::describer::Destination;
 use crate::backup::claims::check_name;
-use crate::backup::rollback::check_new_key_ring;
+use crate::backup::rollback::{RollbackSign, check_new_key_ring};
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::metadata::catalogue::change_catalogue;
@@ -36,6 +36,8 @@ pub(super) struct Sweeper {
     listed: Vec<TierEntry>,
     /// The directories that are kept for an original; see [`Sweeper::hold`].
     held: BTreeSet<String>,
+    /// Whether they wait for the decoy. That takes a day, so an erasure does not repeat the sweep meanwhile.
+    is_undecided: bool,
     /// The wait by which the last sweep kept objects, if it kept any.
     kept_for: Option<Duration>,
     /// Whether the last sweep saw signs of an original that writes no markers.
@@ -59,6 +61,7 @@ impl Sweeper {
             unsettled_until,
             listed,
             held,
+            is_undecided: false,
             kept_for: None,
             has_original: false,
             watched_in: None,
@@ -97,11 +100,12 @@ impl Sweeper {
             (self.has_original || self.watched_in.is_some()) && Ownership::of_tier(worker.context()).epoch() > 0;
         let is_upgraded = self.watched_in.is_some_and(|stage| stage != UpgradeStage::of(worker.context()));
         let is_changed = has_orphans || is_shorter || is_adopted || is_upgraded;
-        if is_changed || is_purging || worker.context().tier.take_suspect(shard) && !is_known_lost {
+        let may_purge = is_purging && (!self.is_undecided || is_urgent(worker)?);
+        if is_changed || may_purge || worker.context().tier.take_suspect(shard) && !is_known_lost {
             self.due_at = Instant::now();
         }
         if Instant::now() < self.due_at {
-            return Ok(false);
+            return if is_purging { self.check_purged(worker, &[]).map(|()| false) } else { Ok(false) };
         }
         self.sweep(worker, shard, is_purging).await.map(|()| true)
     }
@@ -173,9 +177,8 @@ impl Sweeper {
 
         let listed = self.listed.iter().map(TierEntry::dir);
         let own: BTreeSet<String> = listed.chain(self.held.iter().cloned()).chain(uploads.iter().cloned()).collect();
-        // An erasure has waited for the decoy before it began.
-        let held_until =
-            Self::hold(worker, &view, &audit.orphans, is_purging).max(verdict.held_until.filter(|_| !is_purging));
+        let undecided_until = if is_purging && is_urgent(worker)? { None } else { verdict.held_until };
+        let held_until = Self::hold(worker, &view, &audit.orphans, is_purging).max(undecided_until);
         let is_own = |name: &String| own.contains(dir_of(name));
         let (mut due, mut kept): (Vec<_>, Vec<_>) = audit.orphans.into_iter().partition(is_own);
         let (waits, record) = observe(worker, &view, facts.clone(), &kept, &own, &audit.incomplete)?;
@@ -192,7 +195,7 @@ impl Sweeper {
         let decoy_left = verdict.held_until.map_or(Duration::ZERO, |until| until - Instant::now());
         let time_left = |name: &String| Some(waits.time_left(name, delay, removal_time)?.max(decoy_left));
         due.extend(kept.extract_if(.., |name| time_left(name) == Some(Duration::ZERO)));
-        report_unaccounted(worker, shard, &kept);
+        report_unaccounted(worker, shard, &kept, delay.max(decoy_left));
 
         self.describe(worker, barrier, &view).await?;
         worker.own_tier(if due.is_empty() && held.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
@@ -219,6 +222,7 @@ impl Sweeper {
         self.due_at = sooner.chain(may_retire.then(Instant::now)).fold(Instant::now() + interval, Instant::min);
         self.kept_for = (!kept.is_empty() || !held.is_empty()).then_some(delay);
         self.has_original = waits.has_original;
+        self.is_undecided = undecided_until.is_some() && !held.is_empty();
         (self.listed, self.held) = (tier, held);
         if is_purging { self.check_purged(worker, &kept) } else { Ok(()) }
     }
@@ -227,9 +231,18 @@ impl Sweeper {
         if !kept.is_empty() {
             return Err(JobError::failed(Ownership::of_tier(worker.context()).foreign_bundles()));
         }
-        let why = "old bundles stay for ten minutes after a start, in case this cluster is a copy";
-        if self.held.is_empty() { Ok(()) } else { Err(JobError::waiting(why)) }
+        if self.held.is_empty() {
+            Ok(())
+        } else if self.is_undecided {
+            Err(JobError::waiting(RollbackSign::Undecided { url: worker.context().tier.url().unwrap_or_default() }))
+        } else {
+            Err(JobError::waiting("old bundles stay for ten minutes after a start, in case this cluster is a copy"))
+        }
     }
+}
+
+fn is_urgent(worker: &Worker) -> Result<bool, JobError> {
+    ErasureWaits::is_any_urgent(worker.context().state.cluster().current().catalogue()).map_err(JobError::failed)
 }
 
 /// A shard's objects, compared with what its leader knew just before.
@@ -301,14 +314,14 @@ fn observe(
     Ok((waits, record))
 }
 
-fn report_unaccounted(worker: &Worker, shard: ShardId, kept: &[String]) {
+fn report_unaccounted(worker: &Worker, shard: ShardId, kept: &[String], wait: Duration) {
     let objects = kept.len() as u64;
     let earlier = std::mem::replace(
         &mut worker.storage.progress.lock().tiers.entry(shard).or_default().unaccounted_objects,
         objects,
     );
     if objects > earlier {
-        let seconds = worker.context().removal_delay().as_secs();
+        let seconds = wait.as_secs();
         tracing::warn!(name: "tier_objects_unaccounted", %shard, first = kept[0], objects, seconds, "the tier has objects that nothing lists; keeping them for a while");
     }
 }

@@ -161,7 +161,7 @@ fn tier(node: &NodeObservations, storage: &StorageSummary) -> Vec<Finding> {
     let failing = error.as_ref().map(|error| {
         Check::Tier
             .error(format!("{url} is failing: {error}"))
-            .fix("Repair the store, or the node's access to it.", OUTAGE)
+            .fix("Unless the cause names a step, repair the store or the node's access to it.", OUTAGE)
     });
     let missing = (*missing_objects > 0).then(|| {
         Check::Tier
