@@ -35,6 +35,8 @@ pub struct SweepFacts {
     pub may_have_original: bool,
     /// Whether any shard has recorded that it has.
     pub has_original: bool,
+    /// Whether the upgrade is unfinished, so that the cluster writes no markers either.
+    pub is_upgrading: bool,
     /// The shard's first offset.
     pub first: Offset,
     /// The shard's end, if it is known.
@@ -45,8 +47,14 @@ pub struct SweepFacts {
 }
 
 impl SweepFacts {
-    /// Returns true if an original may need an object or a bundle's directory, because this cluster has not uploaded it.
-    pub fn is_inherited(&self, name: &str) -> bool {
+    /// Returns true if an original that sees no markers may need an object or a bundle's directory. A copy that was made during the
+    /// upgrade cannot tell its original's uploads from its own.
+    pub fn may_be_shared(&self, name: &str) -> bool {
+        self.may_have_original && self.is_upgrading || self.is_inherited(name)
+    }
+
+    /// Returns true if an original may have uploaded the object, and this cluster has not.
+    fn is_inherited(&self, name: &str) -> bool {
         self.may_have_original && !TierEntry::is_tagged(&self.cluster, name)
     }
 }

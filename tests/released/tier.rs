@@ -374,6 +374,28 @@ async fn a_copy_that_inherits_an_erasure_waits_for_a_sweep_unless_the_deadline_i
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
+async fn a_copy_from_during_the_upgrade_spares_the_bundles_that_this_build_has_uploaded() {
+    let tier = tempfile::tempdir().unwrap();
+    let mut world = prepare_with_tier(tier.path(), "grace = '0s'");
+    world.cluster.node(1).executable = Release::by_commit("9c04e4d").binary();
+    world.start_all().await;
+    world.switch_to(1, this_build()).await;
+    world.store(1, STREAM, &["kept".to_owned()]).await;
+    await_files(tier.path(), "index-0", 1).await;
+    await_files(&world.cluster.node(1).data, ".blocks", 0).await;
+    let (node, segments) = (world.url(1), files(tier.path(), ".blocks"));
+    // Any start may be that of a copy.
+    world.switch_to(1, this_build()).await;
+    world.run(&["delete", STREAM, "--since", "1d", "--yes", "--node", &node]).await;
+    await_deletes(&world, "after an upgrade from 0.2.0").await;
+    assert_eq!(files(tier.path(), ".blocks"), segments);
+
+    world.run(&["upgrade", "finish", "--node", &node]).await;
+    await_deletes(&world, r#""stage":"done""#).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn an_upgraded_copy_with_a_key_begins_no_key_ring_before_an_original_could_have_swept() {
     let tier = tempfile::tempdir().unwrap();
     let [_, mut copy] = idle_release_and_upgraded_copy(tier.path(), "grace = '0s'").await;

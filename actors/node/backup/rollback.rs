@@ -105,18 +105,18 @@ pub(crate) async fn has_original(
     }
     let shards = || (0..context.state.shards().count()).map(ShardId);
     let listed = |shard| peer::shard_tier(context, shard).map_err(RollbackSign::Shard);
-    let has_inherited: Vec<bool> = stream::iter(shards())
+    let has_shared: Vec<bool> = stream::iter(shards())
         .map(listed)
         .buffered(limits::SHARDS as usize)
-        .map_ok(|own| own.bundles.iter().any(|entry| facts.is_inherited(&entry.dir())))
+        .map_ok(|own| own.bundles.iter().any(|entry| facts.may_be_shared(&entry.dir())))
         .try_collect()
         .await?;
     let (cluster, now) = (context.state.cluster().current(), context.now());
     let mut decoys = BTreeMap::new();
-    for (shard, has_inherited) in shards().zip(has_inherited) {
+    for (shard, has_shared) in shards().zip(has_shared) {
         // The record stays for as long as the objects do, also those of bundles that retention has dropped.
         let record = Decoy::of(cluster.catalogue(), directory.id, shard).map_err(CatalogueError::from)?;
-        let decoy = record.map(|it| it.value).or(has_inherited.then(|| Decoy::unstored(now)));
+        let decoy = record.map(|it| it.value).or(has_shared.then(|| Decoy::unstored(now)));
         decoys.extend(decoy.map(|decoy| (shard, decoy.after_start(now, context.state.uptime()))));
     }
     // No original needs the bundles that this cluster has uploaded.

@@ -79,6 +79,7 @@ pub fn sweep_facts(context: &NodeContext, directory: ClusterId) -> Result<SweepF
         cluster: context.config().cluster.name.as_str().to_owned(),
         epoch,
         may_have_original,
+        is_upgrading: UpgradeStage::of(context) != UpgradeStage::Finished,
         has_original: may_have_original && UnaccountedObjects::any_has_original(cluster.catalogue(), directory)?,
         now: context.now(),
         ..SweepFacts::default()

@@ -42,7 +42,7 @@ pub(super) struct Sweeper {
     kept_for: Option<Duration>,
     /// Whether the last sweep saw signs of an original that writes no markers.
     pub(super) has_original: bool,
-    /// How far the upgrade was at the last sweep, if that saw objects of 0.2.0 in a tier that was never adopted.
+    /// How far the upgrade was at the last sweep, if that saw objects that an original may need.
     watched_in: Option<UpgradeStage>,
     /// The bundles that were last published.
     described: Option<(Destination, Vec<TierEntry>)>,
@@ -164,11 +164,11 @@ impl Sweeper {
 
         let mut facts = read_facts()?;
         let names = tier.iter().map(TierEntry::dir).chain(audit.orphans.iter().cloned());
-        let inherited = names.filter(|name| facts.is_inherited(name)).count();
+        let shared = names.filter(|name| facts.may_be_shared(name)).count();
         let verdict =
-            if inherited > 0 { decoy.watch(barrier.term, &decoy_objects, &facts).await? } else { Verdict::default() };
+            if shared > 0 { decoy.watch(barrier.term, &decoy_objects, &facts).await? } else { Verdict::default() };
         facts.has_original |= verdict.has_original;
-        self.watched_in = (inherited > 0).then_some(decoy.stage);
+        self.watched_in = (shared > 0).then_some(decoy.stage);
         // That check waits for the decoys of all shards, whose sweeps a failure here would put off.
         if !is_purging && tier.starts_with(&self.listed) && check_new_key_ring(context, None).await.is_err() {
             self.due_at = Instant::now() + limits::TIER_OWNER_INTERVAL;
@@ -206,10 +206,10 @@ impl Sweeper {
         if !due.is_empty() {
             remove(worker, shard, &due, is_purging).await?;
         }
-        if inherited == 0 {
+        if shared == 0 {
             decoy.retire(&decoy_objects).await?;
         }
-        let may_retire = inherited > 0 && inherited == due.iter().filter(|name| facts.is_inherited(name)).count();
+        let may_retire = shared > 0 && shared == due.iter().filter(|name| facts.may_be_shared(name)).count();
         if is_settled && Self::notice(worker).is_none() {
             worker.storage.progress.lock().uploads.entry(shard).or_default().drain(..uploads.len());
         }
