@@ -481,6 +481,7 @@ fn parts(case: &SimulationCase, id: u64, start: Instant) -> SimNodeOptions {
             group_bytes_max: knobs.group_bytes,
             link_credit_bytes: knobs.link_credit_bytes,
             isolated,
+            decoy_wait: Duration::from_secs(3),
             memory: Some(NodeMemoryLimits {
                 requests: knobs.burden.as_ref().map_or(memory.requests, |burden| burden.requests_bytes),
                 queries: knobs.burden.as_ref().map_or(memory.queries, |burden| burden.queries_bytes),

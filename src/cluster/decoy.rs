@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use millpond_base::deletion::{DeleteRequest, DeleteStage};
 use millpond_base::id::{ClusterId, ShardId, Term};
-use millpond_base::limits::TIER_SWEEP_INTERVAL;
 use millpond_base::time::nanos;
 use serde::{Deserialize, Serialize};
 
@@ -108,10 +107,8 @@ impl Decoy {
         (!is_whole || !self.is_trusted(term)).then_some(Self { nonce, since, trusted_through: Some(term), ..*self })
     }
 
-    /// Returns for how long the inherited bundles must still stay. No setting shortens that, because a copy has settings of its own,
-    /// and a cloned disk cannot be told from an upgrade in place.
-    pub fn time_left(&self, now: i64) -> Option<Duration> {
-        let wait = TIER_SWEEP_INTERVAL;
+    /// Returns for how long the shared bundles must still stay, if an original sweeps within `wait`.
+    pub fn time_left(&self, wait: Duration, now: i64) -> Option<Duration> {
         let left = Duration::from_nanos(self.since.saturating_add(nanos(wait)).saturating_sub(now).try_into().ok()?);
         // A clock that was far ahead must not hold them for good.
         (!left.is_zero() && left <= 2 * wait).then_some(left)
@@ -175,6 +172,8 @@ impl ErasureWaits {
 
 #[cfg(test)]
 mod tests {
+    use millpond_base::limits::TIER_SWEEP_INTERVAL;
+
     use super::*;
 
     fn stored(now: i64) -> Decoy {
@@ -207,7 +206,7 @@ mod tests {
     fn a_start_restarts_the_wait_until_the_upgrade_is_finished() {
         let finished = stored(0).successor(&[], Term(u64::MAX), 2, 0).unwrap();
         let (now, uptime) = (nanos(2 * TIER_SWEEP_INTERVAL), TIER_SWEEP_INTERVAL / 4);
-        let left = |decoy: Decoy| decoy.after_start(now, uptime).time_left(now);
+        let left = |decoy: Decoy| decoy.after_start(now, uptime).time_left(TIER_SWEEP_INTERVAL, now);
         assert_eq!([left(stored(0)), left(finished)], [Some(3 * uptime), None]);
     }
 
@@ -238,8 +237,8 @@ mod tests {
     fn the_wait_lasts_a_day_and_a_successor_restarts_it_only_if_the_decoy_is_gone() {
         let (day, next) =
             (nanos(TIER_SWEEP_INTERVAL), |names: &[String]| stored(0).successor(names, Term(6), 2, 9).unwrap());
-        assert_eq!(next(&stored(0).objects()).time_left(day), None);
-        assert_eq!(next(&[]).time_left(day), Some(Duration::from_nanos(9)));
-        assert_eq!(stored(365 * day).time_left(day), None);
+        assert_eq!(next(&stored(0).objects()).time_left(TIER_SWEEP_INTERVAL, day), None);
+        assert_eq!(next(&[]).time_left(TIER_SWEEP_INTERVAL, day), Some(Duration::from_nanos(9)));
+        assert_eq!(stored(365 * day).time_left(TIER_SWEEP_INTERVAL, day), None);
     }
 }

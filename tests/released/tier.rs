@@ -384,6 +384,7 @@ async fn a_copy_from_during_the_upgrade_spares_the_bundles_that_this_build_has_u
     await_files(tier.path(), "index-0", 1).await;
     await_files(&world.cluster.node(1).data, ".blocks", 0).await;
     let (node, segments) = (world.url(1), files(tier.path(), ".blocks"));
+    await_files(tier.path(), "README", 1).await;
     // Any start may be that of a copy.
     world.switch_to(1, this_build()).await;
     world.run(&["delete", STREAM, "--since", "1d", "--yes", "--node", &node]).await;

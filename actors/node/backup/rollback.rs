@@ -125,7 +125,7 @@ pub(crate) async fn has_original(
     }
     let (decoys, may_wait) = (&decoys, wait == DecoyWait::Require && UpgradeStage::of(context) != UpgradeStage::Mixed);
     let undecided = || RollbackSign::Undecided { url: context.tier.url().unwrap_or_default() };
-    if may_wait && decoys.values().any(|decoy| decoy.time_left(now).is_some()) {
+    if may_wait && decoys.values().any(|decoy| decoy.time_left(context.env.knobs.decoy_wait, now).is_some()) {
         return Err(undecided());
     }
     let shows_original = |shard| async move {

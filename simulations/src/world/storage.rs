@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::http::Method;
 use millpond_actors::context::messages::ReplicaMessage;
+use millpond_core::cluster::Decoy;
 use millpond_core::id::{ClusterVersion, ShardId};
 use millpond_core::limits;
 use millpond_core::placement::MemberState;
@@ -203,7 +204,7 @@ impl Simulation {
         Some(format!("node {} still has {left}, which is in the tier", node.id))
     }
 
-    /// Describes a difference between the bundles that a replica lists and the objects of its shard.
+    /// Describes a difference between the bundles that a replica lists and the objects of its shard. An unfinished upgrade keeps decoys.
     fn object_mismatch(&self, node: &SimNode, view: &ShardView) -> Option<String> {
         let (shard, mut stored) = (view.shard, BTreeMap::<String, usize>::new());
         for name in self.injector.store.objects().keys() {
@@ -222,6 +223,9 @@ impl Simulation {
                     node.id
                 ));
             }
+        }
+        if membership::latest(&self.nodes).version() < ClusterVersion::RECOVERY {
+            stored.retain(|dir, _| Decoy::partition(vec![dir.clone()]).0.is_empty());
         }
         stored.keys().next().map(|dir| format!("{shard} has the orphan {dir}"))
     }

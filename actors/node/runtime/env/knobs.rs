@@ -36,6 +36,9 @@ pub struct TuningParameters {
     pub memory: Option<NodeMemoryLimits>,
     /// The restart policy of actors whose failure must not affect their siblings.
     pub isolated: RestartPolicy,
+    /// For how long an upgraded cluster waits for an original to sweep the tier. It is no setting, because a copy has settings of its
+    /// own, and a cloned disk cannot be told from an upgrade in place.
+    pub decoy_wait: Duration,
 }
 
 impl Default for TuningParameters {
@@ -53,6 +56,7 @@ impl Default for TuningParameters {
             split: SplitThresholds::default(),
             memory: None,
             isolated: RestartPolicy::ISOLATED,
+            decoy_wait: limits::TIER_SWEEP_INTERVAL,
         }
     }
 }

@@ -82,7 +82,7 @@ impl<'a> ShardDecoy<'a> {
                 let command = self.record.as_ref().map_or_else(create, |old| old.replace(&decoy));
                 change_catalogue(context, command).await.map_err(JobError::waiting)?;
             }
-            let left = decoy.time_left(context.now());
+            let left = decoy.time_left(context.env.knobs.decoy_wait, context.now());
             // Without a decoy, the time that has passed proves nothing.
             let retry = verdict.is_missing.then_some(TIER_OWNER_INTERVAL);
             verdict.held_until = left.or(retry).map(|left| Instant::now() + left);

@@ -99,7 +99,7 @@ impl Sweeper {
         let is_adopted =
             (self.has_original || self.watched_in.is_some()) && Ownership::of_tier(worker.context()).epoch() > 0;
         let is_upgraded = self.watched_in.is_some_and(|stage| stage != UpgradeStage::of(worker.context()));
-        let is_changed = has_orphans || is_shorter || is_adopted || is_upgraded;
+        let is_changed = has_orphans || is_shorter || is_adopted || is_upgraded || self.is_unwatched(worker);
         let may_purge = is_purging && (!self.is_undecided || is_urgent(worker)?);
         if is_changed || may_purge || worker.context().tier.take_suspect(shard) && !is_known_lost {
             self.due_at = Instant::now();
@@ -108,6 +108,16 @@ impl Sweeper {
             return if is_purging { self.check_purged(worker, &[]).map(|()| false) } else { Ok(false) };
         }
         self.sweep(worker, shard, is_purging).await.map(|()| true)
+    }
+
+    /// Returns true if the shard has got its first bundle during the upgrade, and so needs a decoy.
+    fn is_unwatched(&self, worker: &Worker) -> bool {
+        let context = worker.context();
+        let facts = || sweep_facts(context, context.tier.directory()?.id).ok();
+        self.watched_in.is_none()
+            && !self.listed.is_empty()
+            && UpgradeStage::of(context) != UpgradeStage::Finished
+            && facts().is_some_and(|facts| facts.may_have_original)
     }
 
     /// Publishes a changed list of bundles. Returns false if there was no need.
