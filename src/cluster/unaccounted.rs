@@ -82,6 +82,13 @@ impl UnaccountedObjects {
         Ok(catalogue.get(&Self::name(directory, shard))?.map(|it| it.value).unwrap_or_default())
     }
 
+    /// Returns the record to store before `bundle` is replaced, if no sweep has seen it. Its objects would otherwise show an original.
+    pub fn before_replacing(&self, bundle: &TierEntry, facts: &SweepFacts) -> Option<Self> {
+        let inherited_end = Some(Offset(bundle.bundle.span.to.0.saturating_add(1)));
+        (facts.is_inherited(&bundle.dir()) && inherited_end > self.inherited_end)
+            .then(|| Self { inherited_end, ..self.clone() })
+    }
+
     /// Returns the waits of exactly these objects, of which the new ones begin now. Beside an original, there are none.
     /// `own` has the directories of the bundles that are accounted for.
     #[must_use]

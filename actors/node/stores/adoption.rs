@@ -8,11 +8,11 @@ use millpond_core::cluster::{ClusterState, NotOwned, Recovery, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::entry::{TierEntry, segment_offsets};
-use millpond_core::id::{ClusterId, Offset, RaftIndex, ShardId};
+use millpond_core::id::{ClusterId, Offset, RaftIndex, ShardId, Term};
 use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
 use millpond_core::recovery::foreign_deletes;
 use millpond_core::shard::first_local;
-use millpond_core::storage::tier::shard_prefix;
+use millpond_core::storage::tier::{audit, shard_prefix};
 use serde::Serialize;
 
 use super::StoreChangeError::{Refused, Unavailable};
@@ -282,16 +282,23 @@ impl StorageHandle {
         let shards = other.map_or(self.context.state.shards().count(), |other| other.shards);
         let mut records = 0;
         for shard in (0..shards).map(ShardId) {
-            let (mut first, mut listed) = (Offset(0), BTreeSet::new());
+            let (mut first, mut own_bundles) = (Offset(0), Vec::new());
             if shard.0 < self.context.state.shards().count() {
                 let own = peer::shard_tier(&self.context, shard).await.map_err(Unavailable)?;
-                (first, listed) = (own.first, own.bundles.iter().map(TierEntry::dir).collect());
+                (first, own_bundles) = (own.first, own.bundles);
             }
+            let listed: BTreeSet<_> = own_bundles.iter().map(TierEntry::dir).collect();
             let description: Option<ShardDescription> = described(store, directory, shard).await?;
             if description.is_none() || undescribed != Undescribed::None && !is_read_only {
                 let described = description.as_ref().map_or(first, |it| first_local(&it.bundles, it.first).max(first));
-                let start = if undescribed == Undescribed::Any { Offset(0) } else { described };
                 let names = store.list(format!("{directory}/{}", shard_prefix(shard))).await?;
+                let is_whole = || audit(&own_bundles, Term(0), names.clone()).incomplete.is_empty();
+                let start = match undescribed {
+                    Undescribed::Any => Offset(0),
+                    // Other objects at the offsets of whole bundles are what this cluster has replaced.
+                    Undescribed::None if is_whole() => first_local(&own_bundles, first),
+                    Undescribed::None | Undescribed::Newest => described,
+                };
                 let unlisted =
                     names.iter().filter_map(|name| name.split_once('/')).filter(|(dir, _)| !listed.contains(*dir));
                 let spans = unlisted.filter_map(|(_, file)| segment_offsets(file)).filter(|(_, to)| *to >= start);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use millpond_core::block::bloom;
-use millpond_core::cluster::ClusterCommand;
+use millpond_core::cluster::{ClusterCommand, UnaccountedObjects};
 use millpond_core::entry::{BundleMeta, RaftPosition, SegmentMeta, TierEntry};
 use millpond_core::id::{NodeId, RaftIndex, ShardId, Term};
 use millpond_core::query::ShardView;
@@ -30,7 +30,7 @@ use crate::maintenance::metrics::StorageMetrics;
 use crate::maintenance::report::ProbeTier;
 use crate::metadata::catalogue::change_catalogue;
 use crate::shards::state_machine::{self, IndexedBlocks, StateMachineError};
-use crate::stores::ownership::TierUse;
+use crate::stores::ownership::{TierUse, sweep_facts};
 use crate::tier::TierLocation;
 
 /// An upload in progress.
@@ -103,10 +103,22 @@ impl Worker {
         if records == 0 {
             return Err(JobError::failed(format!("{} changed during the search", old.entry.dir())));
         }
+        self.record_inherited(old).await?;
         let entry = upload.commit(None).await?;
         self.context().metrics.of::<StorageMetrics>().erased("tier", records);
         tracing::info!(name: "bundle_erased", %shard, bundle = entry.dir(), records, "records erased from the tier");
         Ok(())
+    }
+
+    /// See [`UnaccountedObjects::before_replacing`].
+    async fn record_inherited(&self, old: &TieredBundle) -> Result<(), JobError> {
+        let (context, directory) = (self.context(), self.storage.writable_directory()?);
+        let (cluster, facts) =
+            (context.state.cluster().current(), sweep_facts(context, directory).map_err(JobError::failed)?);
+        let known = UnaccountedObjects::of(cluster.catalogue(), directory, old.shard).map_err(JobError::failed)?;
+        let Some(next) = known.before_replacing(&old.entry, &facts) else { return Ok(()) };
+        let record = cluster.catalogue().put(&UnaccountedObjects::name(directory, old.shard), &next);
+        change_catalogue(context, record).await.map_err(JobError::waiting)
     }
 
     async fn tiered_segments(&self, bundle: &TieredBundle) -> Result<Vec<TieredSegment>, JobError> {
