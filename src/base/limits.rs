@@ -201,6 +201,8 @@ pub const LOCAL_REPLICAS_RETRY: Duration = Duration::from_secs(2);
 pub const CLEAR_RETRY: Duration = Duration::from_secs(2);
 /// The delay before retrying a failed snapshot transfer.
 pub const SNAPSHOT_TRANSFER_RETRY: Duration = Duration::from_secs(2);
+/// How long the files of an interrupted snapshot transfer are kept for another one to resume.
+pub const SNAPSHOT_TRANSFER_RESUME: Duration = Duration::from_secs(120);
 /// The number of entries by which a learner may lag and still count as caught up: about as many as are in flight under full load.
 pub const CAUGHT_UP_ENTRIES: u64 = 256;
 /// The maximum number of voters and learners in a group, including during a membership change.

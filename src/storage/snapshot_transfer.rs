@@ -336,7 +336,7 @@ pub fn clear(disk: &dyn Disk, shard: ShardId) -> Result<bool, SnapshotError> {
 }
 
 /// Deletes the leftovers of unfinished transfers, except the scrubber's repair files, which it deletes itself.
-fn remove_part_files(disk: &dyn Disk, shard: ShardId) -> Result<(), SnapshotError> {
+pub fn remove_part_files(disk: &dyn Disk, shard: ShardId) -> Result<(), SnapshotError> {
     let repair_suffix = format!("{REPAIR_SUFFIX}{PART_SUFFIX}");
     for name in
         file_names(disk, shard)?.iter().filter(|name| name.ends_with(PART_SUFFIX) && !name.ends_with(&repair_suffix))

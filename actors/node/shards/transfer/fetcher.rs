@@ -3,7 +3,8 @@
 //! Parent: `shard-N` or `metadata`. It runs one transfer at a time, within the node's rate limit, and reports the result to the requester.
 //! File I/O runs on worker threads. The state machine `millpond_core::transfer::SnapshotTransfer` makes the decisions.
 //!
-//! A restart fails the current transfer. Files already downloaded are kept, and the next transfer resumes from them.
+//! A restart fails the current transfer. Files already downloaded are kept, and the next transfer resumes from them. If none
+//! follows, as when the replica catches up from another leader's log, they are deleted.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use millpond_core::health::RecordIntake;
 use millpond_core::id::{NodeId, RaftIndex, ShardId};
 use millpond_core::limits;
 use millpond_core::storage::cleanup;
+use millpond_core::storage::snapshot::SnapshotError;
 use millpond_core::storage::snapshot_transfer::{self, InstalledSnapshot};
 use millpond_core::transfer::wire::{
     ManifestFileId, ManifestRequest, ManifestScope, SnapshotChunkRequest, TransferRefusal,
@@ -49,6 +51,11 @@ pub enum SnapshotFetcherMessage {
         /// The transfer's sequence number.
         number: u64,
     },
+    /// Deletes the downloaded files, unless a transfer has begun after the one with this sequence number.
+    Discard {
+        number: u64,
+    },
+    Discarded(Result<(), SnapshotError>),
 }
 
 /// The reply handle for a snapshot download. If it is dropped unused, it reports an error.
@@ -146,7 +153,9 @@ impl Actor for SnapshotFetcher {
         myself: &SelfRef<SnapshotFetcherMessage>,
         arguments: SnapshotFetcherArguments,
     ) -> Result<Self, ActorError> {
-        Ok(Self { myself: myself.clone(), arguments, number: 0, running: None, waiting: None })
+        let fetcher = Self { myself: myself.clone(), arguments, number: 0, running: None, waiting: None };
+        fetcher.discard_later();
+        Ok(fetcher)
     }
 
     async fn handle(
@@ -172,6 +181,16 @@ impl Actor for SnapshotFetcher {
                 if number == self.number {
                     self.tick();
                 }
+            }
+            SnapshotFetcherMessage::Discard { number } => {
+                if number == self.number && self.running.is_none() {
+                    self.discard();
+                }
+            }
+            SnapshotFetcherMessage::Discarded(Ok(())) => {}
+            SnapshotFetcherMessage::Discarded(Err(error)) => {
+                tracing::warn!(shard = %self.arguments.shard, %error, "cannot delete an unfinished transfer; will retry");
+                self.discard_later();
             }
         }
         Ok(())
@@ -213,6 +232,19 @@ impl SnapshotFetcher {
             let slot = slots.acquire_owned().await.expect("the semaphore is never closed");
             SnapshotFetcherMessage::SlotAcquired(slot)
         });
+    }
+
+    fn discard_later(&self) {
+        let discard = SnapshotFetcherMessage::Discard { number: self.number };
+        drop(self.myself.cast_after(limits::SNAPSHOT_TRANSFER_RESUME, discard));
+    }
+
+    /// The next transfer lists the files under the same lock, so it never resumes one that is being deleted.
+    fn discard(&self) {
+        let SnapshotFetcherArguments { shard, ref dir, ref context, .. } = self.arguments;
+        let disk = Arc::clone(&context.env.disk);
+        let remove = move || SnapshotFetcherMessage::Discarded(snapshot_transfer::remove_part_files(&*disk, shard));
+        dir.run_for(&context.env, &self.myself, SnapshotFetcherMessage::Panicked("deleting downloaded files"), remove);
     }
 
     fn tick(&mut self) {
@@ -336,6 +368,7 @@ impl SnapshotFetcher {
                 tracing::warn!(%shard, reason = %why, "snapshot transfer failed");
             }
         }
+        self.discard_later();
         if let Some(waiting) = self.waiting.take() {
             match &outcome {
                 Ok(arrived) if arrived.position.index >= waiting.at_least => waiting.reply.send(Ok(arrived.clone())),

@@ -311,6 +311,25 @@ async fn a_restarted_fetcher_fails_its_transfer_and_the_next_one_resumes_it() {
     assert!(again <= 2 * limits::TRANSFER_CHUNK_BYTES as u64, "{again} bytes were transferred twice");
 }
 
+/// Seeds 3997110 and 3997111 kept such files for good.
+#[tokio::test(start_paused = true)]
+async fn the_files_of_a_transfer_that_nothing_resumes_are_deleted() {
+    for is_restarted in [false, true] {
+        let (source, target) = pair().await;
+        let segments = write_snapshot(&source.disk, 40, &[100, 200]);
+        let path = format!("shards/{}/{}", SHARD.0, segments[1].name());
+        assert!(source.disk.flip_bit(&path, 90, 1));
+        fetch(&target, 40, &[SOURCE]).await.unwrap().unwrap_err();
+        if is_restarted {
+            target.context.tree.crash("shard-2/fetcher").unwrap();
+        }
+        for is_kept in [true, false] {
+            tokio::time::sleep(limits::SNAPSHOT_TRANSFER_RESUME * 2 / 3).await;
+            assert_eq!(!target.disk.paths(".part").is_empty(), is_kept);
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_failed_transfer_reports_its_cause() {
     let (source, target) = pair().await;
