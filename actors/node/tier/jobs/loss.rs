@@ -82,6 +82,7 @@ impl Worker {
         if SegmentMeta::joined(&segments).is_none_or(|joined| joined.offsets() != old.meta().span.offsets()) {
             return Err(JobError::failed(format!("{} has segments of another bundle; remove them", name(old))));
         }
+        self.record_inherited(old).await?;
         let mut upload = Upload::begin(self, shard, term, segments.clone(), true).await?;
         for meta in segments {
             let file = if lost.contains(&meta) {

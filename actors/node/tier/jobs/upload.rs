@@ -87,6 +87,7 @@ impl Worker {
             return Err(JobError::waiting("its tier has changed"));
         }
         let segments = self.tiered_segments(old).await?;
+        self.record_inherited(old).await?;
         let (mut upload, mut records) =
             (Upload::begin(self, shard, term, segments.iter().map(|segment| segment.meta).collect(), true).await?, 0);
         for segment in segments {
@@ -103,7 +104,6 @@ impl Worker {
         if records == 0 {
             return Err(JobError::failed(format!("{} changed during the search", old.entry.dir())));
         }
-        self.record_inherited(old).await?;
         let entry = upload.commit(None).await?;
         self.context().metrics.of::<StorageMetrics>().erased("tier", records);
         tracing::info!(name: "bundle_erased", %shard, bundle = entry.dir(), records, "records erased from the tier");
@@ -111,7 +111,7 @@ impl Worker {
     }
 
     /// See [`UnaccountedObjects::before_replacing`].
-    async fn record_inherited(&self, old: &TieredBundle) -> Result<(), JobError> {
+    pub(super) async fn record_inherited(&self, old: &TieredBundle) -> Result<(), JobError> {
         let (context, directory) = (self.context(), self.storage.writable_directory()?);
         let (cluster, facts) =
             (context.state.cluster().current(), sweep_facts(context, directory).map_err(JobError::failed)?);
