@@ -5,7 +5,9 @@
 //! different names, and at least one sees the other's. So the store needs no conditional writes.
 
 use std::fmt;
+use std::time::Duration;
 
+use millpond_base::limits::{TIER_OWNER_INTERVAL, TIER_OWNER_RETRY};
 use serde::{Deserialize, Serialize};
 
 use super::CatalogueValue;
@@ -45,6 +47,9 @@ pub struct StoreClaim {
     /// The highest sequence that was seen in the store before a change. An older copy of the store lacks it.
     #[serde(default)]
     pub confirmed: u64,
+    /// The longest grace period of deletes since the last adoption. Unlike the setting, it is never shorter in a copy than in its original.
+    #[serde(default)]
+    pub grace: Duration,
 }
 
 impl CatalogueValue for StoreClaim {
@@ -98,13 +103,30 @@ impl StoreClaim {
         self.anchor.is_some()
     }
 
+    /// Returns how often a cluster looks for a copy's marker. One that erases sooner must look more often.
+    pub fn check_interval(&self) -> Duration {
+        (self.grace / 2).clamp(TIER_OWNER_RETRY, TIER_OWNER_INTERVAL)
+    }
+
+    #[must_use]
+    pub fn with_grace(self, grace: Duration) -> Self {
+        Self { grace: self.grace.max(grace), ..self }
+    }
+
     /// Returns true if a marker is no longer needed once the next one is stored. Two stay, so that a concurrent listing finds one.
     pub fn outdates(&self, marker: Marker) -> bool {
         marker.sequence < self.marker.sequence && self.anchor != Some(marker.sequence)
     }
 
     pub fn first(owner: &str, nonce: u64) -> Self {
-        Self { owner: owner.to_owned(), marker: Marker { sequence: 1, nonce }, anchor: None, epoch: 0, confirmed: 0 }
+        Self {
+            owner: owner.to_owned(),
+            marker: Marker { sequence: 1, nonce },
+            anchor: None,
+            epoch: 0,
+            confirmed: 0,
+            grace: Duration::ZERO,
+        }
     }
 
     /// Returns the claim that follows this one, whose marker must be in the store.
@@ -145,6 +167,14 @@ mod tests {
         assert_eq!(check(&adopted, &[&copy.next(6)]), Ok(()));
         assert_eq!(check(&copy.next(6), &[&adopted]), Err(NotOwned::UsedByCopy));
         assert_eq!(StoreClaim::check([None; 2], "logs", &[shared.marker]), Err(NotOwned::UsedByCopy));
+    }
+
+    #[test]
+    fn only_an_adoption_lets_a_shorter_grace_period_shorten_the_check_interval() {
+        let quick = StoreClaim::first("logs", 1).with_grace(Duration::ZERO);
+        let slow = quick.next(2).with_grace(Duration::from_hours(24)).next(3).with_grace(Duration::ZERO);
+        let adopted = StoreClaim::adopted(Some(&slow), "logs", 1_000, 4).with_grace(Duration::from_secs(60));
+        assert_eq!([quick, slow, adopted].map(|claim| claim.check_interval().as_secs()), [10, 300, 30]);
     }
 
     #[test]

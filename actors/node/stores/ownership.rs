@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join};
@@ -10,6 +11,7 @@ use millpond_core::cluster::{
     ClusterCommand, Marker, NotOwned, StoreClaim, SweepFacts, UnaccountedObjects, UndecodableObject, Versioned,
 };
 use millpond_core::id::{ClusterId, ClusterVersion, NodeId};
+use millpond_core::limits::TIER_OWNER_INTERVAL;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::context::{MetadataUnreachable, NodeContext};
@@ -176,6 +178,11 @@ impl<'a> Ownership<'a> {
     /// See [`StoreClaim::epoch`].
     pub fn epoch(&self) -> u64 {
         self.known_claim().ok().flatten().map_or(0, |claim| claim.value.epoch)
+    }
+
+    /// See [`StoreClaim::check_interval`].
+    pub fn check_interval(&self) -> Duration {
+        self.known_claim().ok().flatten().map_or(TIER_OWNER_INTERVAL, |claim| claim.value.check_interval())
     }
 
     /// Returns true if `copy` was made after the last change to this store began.
@@ -374,10 +381,10 @@ impl<'a> Ownership<'a> {
         if !markers.contains(&claim.value.marker) {
             write(claim.value.marker).await?;
         }
-        let mut next = claim.clone();
+        let (mut next, grace) = (claim.clone(), self.context.config().cluster.deletes.grace.0);
         // Another node may only have confirmed the old marker.
         while next.value.marker == claim.value.marker {
-            next = self.advance(Some(&next), &next.value.next(nonce())).await?;
+            next = self.advance(Some(&next), &next.value.next(nonce()).with_grace(grace)).await?;
         }
         write(next.value.marker).await?;
         let (current, markers) = self.inspect(store).await?;

@@ -52,11 +52,11 @@ pub const TIER_SWEEP_INTERVAL: Duration = Duration::from_secs(86_400);
 pub const TIER_SWEEP_INTERVAL_DAMAGED: Duration = Duration::from_secs(60);
 /// How many of a shard's unaccounted bundles wait for their removal at once. The others follow, so that all shards fit the catalogue.
 pub const TIER_UNACCOUNTED_MAX: usize = 96;
-/// The interval at which a leader checks that its cluster still owns the tier. It costs a listing and a read.
+/// The longest interval at which a leader checks that its cluster still owns the tier. It costs a listing and a read.
 pub const TIER_OWNER_INTERVAL: Duration = Duration::from_secs(300);
-/// The time that an original gets to notice that its copy has marked the tier.
+/// The longest time that an original gets to notice that its copy has marked the tier.
 pub const TIER_OWNER_NOTICE: Duration = TIER_OWNER_INTERVAL.saturating_mul(2);
-/// The interval of the check while it fails.
+/// The shortest interval of the check, which also applies while it fails.
 pub const TIER_OWNER_RETRY: Duration = Duration::from_secs(10);
 /// The duration from which a check is logged as slow. Each bundle waits for several.
 pub const TIER_OWNER_SLOW: Duration = Duration::from_secs(5);

@@ -145,6 +145,20 @@ async fn what_a_copy_expires_stays_until_its_original_can_notice_even_during_an_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_with_a_shorter_grace_period_removes_no_bundle_before_its_original_can_notice() {
+    let mut source = Source::start(1, "1h").await;
+    let (original, objects) = (records_of(&source.world, "api").await, bundles(&source.path("tier")));
+    source.restart(|data, settings| keep_copy(data, settings).replace("grace = \"1h\"", "grace = \"0s\"")).await;
+    source.delete_marked().await;
+    let is_held = |request: &DeleteReport| request.waiting.iter().any(|why| why.contains("this cluster is a copy"));
+    source.wait_for_request("the request waits", is_held).await;
+    source.restart(roll_back).await;
+    source.wait_for_status("a copy of this cluster has used it").await;
+    assert!(objects.keys().all(|object| object.exists()));
+    assert_eq!(records_of(&source.world, "api").await, original);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bundle_that_a_copy_empties_behind_recent_records_stays_for_its_original() {
     let mut source = Source::start(1, "1h").await;
     source.restart(|_, settings| settings.replace("after = \"1d\"", "after = \"1s\"")).await;

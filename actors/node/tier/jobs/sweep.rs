@@ -100,7 +100,8 @@ impl Sweeper {
             (self.has_original || self.watched_in.is_some()) && Ownership::of_tier(worker.context()).epoch() > 0;
         let is_upgraded = self.watched_in.is_some_and(|stage| stage != UpgradeStage::of(worker.context()));
         let is_changed = has_orphans || is_shorter || is_adopted || is_upgraded || self.is_unwatched(worker);
-        let may_purge = is_purging && (!self.is_undecided || is_urgent(worker)?);
+        let is_held = !self.held.is_empty() && Self::notice(worker).is_some();
+        let may_purge = is_purging && !is_held && (!self.is_undecided || is_urgent(worker)?);
         if is_changed || may_purge || worker.context().tier.take_suspect(shard) && !is_known_lost {
             self.due_at = Instant::now();
         }
@@ -142,16 +143,20 @@ impl Sweeper {
 
     /// Returns until when the original of this cluster may not have noticed it, because any start may be that of a copy.
     fn notice(worker: &Worker) -> Option<Instant> {
+        Self::after_first_claim(worker, 2 * Ownership::of_tier(worker.context()).check_interval())
+    }
+
+    fn after_first_claim(worker: &Worker, wait: Duration) -> Option<Instant> {
         let (context, now) = (worker.context(), Instant::now());
         let claimed = worker.storage.progress.lock().first_claim.unwrap_or(now);
-        let until = claimed + context.removal_delay().min(limits::TIER_OWNER_NOTICE);
+        let until = claimed + context.removal_delay().min(wait);
         (until > now && Ownership::of_tier(context).is_supported()).then_some(until)
     }
 
     /// Returns until when the orphans that this node has not uploaded are kept for an original.
     ///
-    /// If retention may have made one, they stay for the notice. A copy's own records make a size limit drop bundles without any change
-    /// to the settings, so with one they stay for the whole wait, unless an erasure needs them gone.
+    /// They stay for the notice, and for the longest one if retention may have made any. A copy's own records make a size limit drop
+    /// bundles without any change to the settings, so with one they stay for the whole wait, unless an erasure needs them gone.
     fn hold(worker: &Worker, view: &ShardView, orphans: &[String], is_purging: bool) -> Option<Instant> {
         let (context, config) = (worker.context(), worker.context().config());
         let is_dropped = |name: &String| TierEntry::last_offset_of(name).is_some_and(|to| to < view.first);
@@ -159,7 +164,8 @@ impl Sweeper {
         let may_be_expired = settings.age.is_some() || settings.free || orphans.iter().any(is_dropped);
         let left = context.removal_delay().checked_sub(context.state.uptime());
         let waited = left.filter(|_| settings.bytes.is_some() && !is_purging).map(|left| Instant::now() + left);
-        Self::notice(worker).filter(|_| may_be_expired).max(waited)
+        let longest = Self::after_first_claim(worker, limits::TIER_OWNER_NOTICE).filter(|_| may_be_expired);
+        Self::notice(worker).max(longest).max(waited)
     }
 
     /// Lists the shard's objects, reports the missing ones, and removes the orphans that are due.
@@ -220,7 +226,7 @@ impl Sweeper {
             decoy.retire(&decoy_objects).await?;
         }
         let may_retire = shared > 0 && shared == due.iter().filter(|name| facts.may_be_shared(name)).count();
-        if is_settled && Self::notice(worker).is_none() {
+        if is_settled && Self::after_first_claim(worker, limits::TIER_OWNER_NOTICE).is_none() {
             worker.storage.progress.lock().uploads.entry(shard).or_default().drain(..uploads.len());
         }
         let interval = if missing == 0 { limits::TIER_SWEEP_INTERVAL } else { limits::TIER_SWEEP_INTERVAL_DAMAGED };
@@ -246,7 +252,9 @@ impl Sweeper {
         } else if self.is_undecided {
             Err(JobError::waiting(RollbackSign::Undecided { url: worker.context().tier.url().unwrap_or_default() }))
         } else {
-            Err(JobError::waiting("old bundles stay for ten minutes after a start, in case this cluster is a copy"))
+            Err(JobError::waiting(
+                "old bundles stay for up to ten minutes after a start, in case this cluster is a copy",
+            ))
         }
     }
 }

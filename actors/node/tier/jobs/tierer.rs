@@ -86,11 +86,12 @@ impl Job for Tierer {
 }
 
 impl Tierer {
-    /// Notices a copy of the cluster long before that may remove anything, and marks the store after an upgrade or an adoption.
+    /// Notices a copy of the cluster before that may remove anything, and marks the store after an upgrade or an adoption.
     async fn watch_ownership(&mut self, worker: &Worker) {
         let is_due = |(at, error): &(Instant, Option<String>)| {
-            let is_settled = error.is_none() && !Ownership::of_tier(worker.context()).lacks_marker();
-            at.elapsed() >= if is_settled { limits::TIER_OWNER_INTERVAL } else { limits::TIER_OWNER_RETRY }
+            let ownership = Ownership::of_tier(worker.context());
+            let is_settled = error.is_none() && !ownership.lacks_marker();
+            at.elapsed() >= if is_settled { ownership.check_interval() } else { limits::TIER_OWNER_RETRY }
         };
         if worker.context().tier.recorded_url().is_none() {
             self.ownership = None;
