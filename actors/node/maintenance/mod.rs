@@ -6,6 +6,7 @@
 //! | job | runs on | does |
 //! |---|---|---|
 //! | `tierer` | shard leaders | uploads bundles and removes orphaned objects |
+//! | `watcher` | shard leaders | checks that the cluster still owns the tier |
 //! | `describer` | the metadata leader | publishes the delete requests and retention to the tier |
 //! | `eraser` | every replica | rewrites the segments that have deleted or expired records |
 //! | `purger` | every node | removes deleted data from the WAL, the cache and the metadata group's files |

@@ -35,6 +35,8 @@ pub(crate) struct Progress {
     pub(crate) uploads: BTreeMap<ShardId, Vec<String>>,
     /// When this node first marked the tier since it started.
     pub(crate) first_claim: Option<tokio::time::Instant>,
+    /// The reason why the last check of the tier's owner failed.
+    pub(crate) ownership_error: Option<String>,
     /// The reason why this node, as the metadata leader, cannot advance delete requests.
     pub(crate) coordinator_error: Option<String>,
     /// The reason why it cannot pass inherited requests on to a backup store.
@@ -64,8 +66,10 @@ impl StorageProgress {
 
     /// Returns one reason why this node cannot change the tier.
     pub(super) fn tier_error(&self) -> Option<String> {
-        let Progress { tiers, description_error, former_tier_error, .. } = &*self.lock();
-        let of_shard = tiers.iter().find_map(|(shard, status)| Some(format!("{shard}: {}", status.error.as_ref()?)));
+        let Progress { tiers, ownership_error, description_error, former_tier_error, .. } = &*self.lock();
+        let of_shard = tiers.iter().find_map(|(shard, status)| {
+            Some(format!("{shard}: {}", ownership_error.as_ref().or(status.error.as_ref())?))
+        });
         of_shard.or_else(|| description_error.clone().or(former_tier_error.clone()))
     }
 

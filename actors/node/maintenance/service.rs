@@ -12,6 +12,7 @@ use crate::runtime::supervision::ChildSpec;
 use crate::service::NodeService;
 use crate::tier::jobs::describer::Describer;
 use crate::tier::jobs::tierer::Tierer;
+use crate::tier::jobs::watcher::Watcher;
 
 pub fn service(storage: &StorageHandle) -> NodeService {
     metrics::register(storage);
@@ -30,5 +31,6 @@ fn children(storage: &StorageHandle) -> Vec<ChildSpec> {
         spec::<Eraser>(storage, "eraser"),
         spec::<Purger>(storage, "purger"),
         spec::<Coordinator>(storage, "deletes"),
+        spec::<Watcher>(storage, "watcher"),
     ]
 }

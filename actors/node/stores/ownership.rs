@@ -11,7 +11,7 @@ use millpond_core::cluster::{
     ClusterCommand, Marker, NotOwned, StoreClaim, SweepFacts, UnaccountedObjects, UndecodableObject, Versioned,
 };
 use millpond_core::id::{ClusterId, ClusterVersion, NodeId};
-use millpond_core::limits::TIER_OWNER_INTERVAL;
+use millpond_core::limits::TIER_OWNER_RETRY;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::context::{MetadataUnreachable, NodeContext};
@@ -180,9 +180,9 @@ impl<'a> Ownership<'a> {
         self.known_claim().ok().flatten().map_or(0, |claim| claim.value.epoch)
     }
 
-    /// See [`StoreClaim::check_interval`].
+    /// See [`StoreClaim::check_interval`]. Without a claim it is the shortest, because a copy may make the first one.
     pub fn check_interval(&self) -> Duration {
-        self.known_claim().ok().flatten().map_or(TIER_OWNER_INTERVAL, |claim| claim.value.check_interval())
+        self.known_claim().ok().flatten().map_or(TIER_OWNER_RETRY, |claim| claim.value.check_interval())
     }
 
     /// Returns true if `copy` was made after the last change to this store began.

@@ -159,6 +159,15 @@ async fn a_copy_with_a_shorter_grace_period_removes_no_bundle_before_its_origina
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_cluster_with_a_short_grace_period_keeps_looking_for_the_marker_of_a_copy() {
+    let source = Source::start(1, "0s").await;
+    source.wait_until_attachable("records").await;
+    let own = files(&source.path("tier/owners"), "").into_iter().min().unwrap();
+    fs::copy(&own, own.with_file_name("00000000000000001000-0000000000000001")).unwrap();
+    source.wait_for_status("a copy of this cluster has used it").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bundle_that_a_copy_empties_behind_recent_records_stays_for_its_original() {
     let mut source = Source::start(1, "1h").await;
     source.restart(|_, settings| settings.replace("after = \"1d\"", "after = \"1s\"")).await;

@@ -8,3 +8,4 @@ mod owner;
 pub(crate) mod sweep;
 pub(crate) mod tierer;
 pub mod upload;
+pub(crate) mod watcher;

@@ -253,7 +253,7 @@ impl Sweeper {
             Err(JobError::waiting(RollbackSign::Undecided { url: worker.context().tier.url().unwrap_or_default() }))
         } else {
             Err(JobError::waiting(
-                "old bundles stay for up to ten minutes after a start, in case this cluster is a copy",
+                "old bundles stay for up to ten minutes after a node first changes the tier, in case this cluster is a copy",
             ))
         }
     }

@@ -17,7 +17,7 @@ use super::sweep::Sweeper;
 use crate::maintenance::job::{Backoff, Job, JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::shards::compaction_policy;
-use crate::stores::ownership::{Ownership, TierUse};
+use crate::stores::ownership::Ownership;
 
 #[derive(Debug, Default)]
 pub(crate) struct Tierer {
@@ -27,8 +27,6 @@ pub(crate) struct Tierer {
     descriptions: Backoff,
     former_tiers: Backoff,
     former_tiers_checked: Option<Instant>,
-    /// When the ownership of the store was last checked, and why that failed.
-    ownership: Option<(Instant, Option<String>)>,
     /// The nodes whose disks are filling, and when they were asked.
     filling: Option<(Instant, BTreeSet<NodeId>)>,
 }
@@ -67,9 +65,6 @@ impl Job for Tierer {
         }
         context.tier.trim_cache();
         self.poll_disks(worker).await;
-        if !led.is_empty() {
-            self.watch_ownership(worker).await;
-        }
         let is_due = |at: Instant| purging > RaftIndex(0) || at.elapsed() >= limits::TIER_OWNER_RETRY;
         if self.former_tiers.is_due() && self.former_tiers_checked.is_none_or(is_due) {
             self.former_tiers_checked = Some(Instant::now());
@@ -86,21 +81,6 @@ impl Job for Tierer {
 }
 
 impl Tierer {
-    /// Notices a copy of the cluster before that may remove anything, and marks the store after an upgrade or an adoption.
-    async fn watch_ownership(&mut self, worker: &Worker) {
-        let is_due = |(at, error): &(Instant, Option<String>)| {
-            let ownership = Ownership::of_tier(worker.context());
-            let is_settled = error.is_none() && !ownership.lacks_marker();
-            at.elapsed() >= if is_settled { ownership.check_interval() } else { limits::TIER_OWNER_RETRY }
-        };
-        if worker.context().tier.recorded_url().is_none() {
-            self.ownership = None;
-        } else if self.ownership.as_ref().is_none_or(is_due) {
-            let error = JobError::failure_of(&worker.own_tier(TierUse::Check).await);
-            self.ownership = Some((Instant::now(), error));
-        }
-    }
-
     async fn poll_disks(&mut self, worker: &Worker) {
         // While a disk is filling, each upload may be the one that frees enough.
         let is_due = |(at, nodes): &(Instant, BTreeSet<NodeId>)| {
@@ -176,9 +156,7 @@ impl Tierer {
                 self.descriptions.record("describe the tier", shard, &outcome);
             }
         }
-        let not_owned = self.ownership.as_ref().and_then(|(_, error)| error.as_ref());
-        let error =
-            not_owned.or(led.upload_error.as_ref()).or(led.description_error.as_ref()).or(led.sweep_error.as_ref());
+        let error = led.upload_error.as_ref().or(led.description_error.as_ref()).or(led.sweep_error.as_ref());
         let of_original = led.sweeper.has_original.then(|| Ownership::of_tier(context).foreign_bundles().to_string());
         worker.storage.progress.lock().tiers.entry(shard).or_default().error = error.cloned().or(of_original);
         has_tiered
