@@ -6,6 +6,7 @@ use std::process::Command;
 
 use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, now, wait_until};
 use hyper::StatusCode;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// The exit code for a data directory that cannot be trusted, or whose node is already running on another host.
 const EXIT_DATA_DIR: i32 = 76;
@@ -245,4 +246,28 @@ async fn a_node_with_a_wrong_clock_accepts_valid_records_and_is_reported() {
     let old = serde_json::json!({ "timestamp": now() - 300_000_000_000, "line": "old", "labels": { "app": "brief" } });
     assert_eq!(world.post(1, "/api/v1/records", "application/x-ndjson", old.to_string()).await.status, StatusCode::OK);
     assert_eq!(world.query(3, r#"{app=~".+"}"#).await, ["on time"], "a rule hides by the cluster's time");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_web_server_at_the_address_of_a_dead_node_does_not_stop_the_others() {
+    let mut world = TestCluster::prepare_shards(3, 1, "", "");
+    world.start_all().await;
+    let settings = fs::read_to_string(world.dir.path().join("cluster.toml")).unwrap();
+    let address = settings.split("peer = \"").nth(1).unwrap().split('"').next().unwrap();
+    world.cluster.node(1).kill().unwrap();
+    let server = tokio::net::TcpListener::bind(address).await.unwrap();
+    // Only a node that has survived a response tries again.
+    for _ in 0..8 {
+        let (mut stream, _) = tokio::time::timeout(WAIT_TIMEOUT, server.accept()).await.unwrap().unwrap();
+        drop(stream.read(&mut [0; 64]).await);
+        drop(
+            stream
+                .write_all(
+                    b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 0\r\nserver: other\r\n\r\n",
+                )
+                .await,
+        );
+    }
+    world.store(2, r#"{app="shop"}"#, &["after".to_owned()]).await;
+    assert_eq!(world.get(3, "/api/v1/search?format=text").await.text(), "after");
 }

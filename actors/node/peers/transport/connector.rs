@@ -256,6 +256,10 @@ async fn dial_for(
     // A rejection of our certificate surfaces on this read, because the server verifies it after our side of the handshake is done.
     let verdict = wire.read_u8().await.map_err(to_dial_error);
     if let Some(reason) = ConnectionRejectReason::from_code(verdict?) {
+        // Any program may have taken the peer's address, and its response must not stop this node.
+        if reason != ConnectionRejectReason::UnknownNode {
+            return Err(DialError::Rejected(reason));
+        }
         return Err(match DuplicateProcess::read(&mut wire).await {
             // The peer reports a connected process with this node's ID. Compare boot IDs, because it may be this very process if the
             // request was delayed.
