@@ -1,13 +1,13 @@
 //! Makes this cluster the owner of its tier, of a former tier or of a backup store, after checking what the store has and it lacks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_api::backup::{AdoptRequest, LaterDeletes};
 use millpond_core::backup::{SavedDelete, ancestors};
 use millpond_core::cluster::{ClusterState, NotOwned, Recovery, Versioned};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
-use millpond_core::entry::{TierEntry, segment_offsets};
+use millpond_core::entry::{BundleMeta, TierEntry, segment_offsets};
 use millpond_core::id::{ClusterId, Offset, RaftIndex, ShardId, Term};
 use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
 use millpond_core::recovery::foreign_deletes;
@@ -319,7 +319,23 @@ impl StorageHandle {
             }
             let unlisted =
                 bundles.iter().filter(|entry| entry.bundle.span.to >= first && !listed.contains(&entry.dir()));
-            records += unlisted.map(|entry| entry.bundle.span.summary().rows).sum::<u64>();
+            let mut unlisted: BTreeMap<_, _> =
+                unlisted.map(|entry| (entry.bundle.span.offsets(), entry.bundle.span)).collect();
+            // A copy may have erased records from a bundle that is still whole.
+            own_bundles.retain(|TierEntry { bundle: BundleMeta { span: own, .. }, .. }| {
+                unlisted
+                    .get(&own.offsets())
+                    .is_some_and(|other| other.digest == own.digest && other.raw_bytes <= own.raw_bytes)
+            });
+            if !own_bundles.is_empty() {
+                let names = store.list(format!("{directory}/{}", shard_prefix(shard))).await?;
+                let incomplete: BTreeSet<_> =
+                    audit(&own_bundles, Term(0), names).incomplete.iter().map(|it| it.0.dir()).collect();
+                for whole in own_bundles.iter().filter(|own| !incomplete.contains(&own.dir())) {
+                    unlisted.remove(&whole.bundle.span.offsets());
+                }
+            }
+            records += unlisted.values().map(|span| span.summary().rows).sum::<u64>();
         }
         Ok(records)
     }

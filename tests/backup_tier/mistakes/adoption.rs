@@ -154,6 +154,9 @@ async fn a_copy_with_a_shorter_grace_period_removes_no_bundle_before_its_origina
     source.wait_for_request("the request waits", is_held).await;
     source.restart(roll_back).await;
     source.wait_for_status("a copy of this cluster has used it").await;
+    let tier = url(&source.path("tier"));
+    source.assert_refused(&["adopt", &tier], "--later-deletes").await;
+    source.change_store(&["adopt", &tier, "--later-deletes", "ignore"]).await.unwrap();
     assert!(objects.keys().all(|object| object.exists()));
     assert_eq!(records_of(&source.world, "api").await, original);
 }
