@@ -100,7 +100,7 @@ impl Sweeper {
             (self.has_original || self.watched_in.is_some()) && Ownership::of_tier(worker.context()).epoch() > 0;
         let is_upgraded = self.watched_in.is_some_and(|stage| stage != UpgradeStage::of(worker.context()));
         let is_changed = has_orphans || is_shorter || is_adopted || is_upgraded || self.is_unwatched(worker);
-        let is_held = !self.held.is_empty() && Self::notice(worker).is_some();
+        let is_held = !self.held.is_empty() && Self::hold(worker, view, &self.held, true).is_some();
         let may_purge = is_purging && !is_held && (!self.is_undecided || is_urgent(worker)?);
         if is_changed || may_purge || worker.context().tier.take_suspect(shard) && !is_known_lost {
             self.due_at = Instant::now();
@@ -157,11 +157,16 @@ impl Sweeper {
     ///
     /// They stay for the notice, and for the longest one if retention may have made any. A copy's own records make a size limit drop
     /// bundles without any change to the settings, so with one they stay for the whole wait, unless an erasure needs them gone.
-    fn hold(worker: &Worker, view: &ShardView, orphans: &[String], is_purging: bool) -> Option<Instant> {
+    fn hold<'o>(
+        worker: &Worker,
+        view: &ShardView,
+        orphans: impl IntoIterator<Item = &'o String>,
+        is_purging: bool,
+    ) -> Option<Instant> {
         let (context, config) = (worker.context(), worker.context().config());
         let is_dropped = |name: &String| TierEntry::last_offset_of(name).is_some_and(|to| to < view.first);
         let settings = &config.cluster.retention;
-        let may_be_expired = settings.age.is_some() || settings.free || orphans.iter().any(is_dropped);
+        let may_be_expired = settings.age.is_some() || settings.free || orphans.into_iter().any(is_dropped);
         let left = context.removal_delay().checked_sub(context.state.uptime());
         let waited = left.filter(|_| settings.bytes.is_some() && !is_purging).map(|left| Instant::now() + left);
         let longest = Self::after_first_claim(worker, limits::TIER_OWNER_NOTICE).filter(|_| may_be_expired);
