@@ -280,6 +280,10 @@ impl StorageHandle {
         undescribed: Undescribed,
     ) -> Outcome<u64> {
         let shards = other.map_or(self.context.state.shards().count(), |other| other.shards);
+        let deletes = other
+            .map(|other| foreign_deletes(self.context.state.cluster().current().catalogue(), other.deletes.clone()));
+        let can_repeat =
+            deletes.transpose()?.is_some_and(|all| all.iter().all(|saved| saved.request.selection().is_some()));
         let mut records = 0;
         for shard in (0..shards).map(ShardId) {
             let (mut first, mut own_bundles) = (Offset(0), Vec::new());
@@ -321,13 +325,13 @@ impl StorageHandle {
                 bundles.iter().filter(|entry| entry.bundle.span.to >= first && !listed.contains(&entry.dir()));
             let mut unlisted: BTreeMap<_, _> =
                 unlisted.map(|entry| (entry.bundle.span.offsets(), entry.bundle.span)).collect();
-            // A copy may have erased records from a bundle that is still whole.
+            // A copy may have erased records from a bundle that is still whole. They would return if its query is gone.
             own_bundles.retain(|TierEntry { bundle: BundleMeta { span: own, .. }, .. }| {
                 unlisted
                     .get(&own.offsets())
                     .is_some_and(|other| other.digest == own.digest && other.raw_bytes <= own.raw_bytes)
             });
-            if !own_bundles.is_empty() {
+            if can_repeat && !own_bundles.is_empty() {
                 let names = store.list(format!("{directory}/{}", shard_prefix(shard))).await?;
                 let incomplete: BTreeSet<_> =
                     audit(&own_bundles, Term(0), names).incomplete.iter().map(|it| it.0.dir()).collect();

@@ -171,6 +171,23 @@ async fn an_idle_cluster_with_a_short_grace_period_keeps_looking_for_the_marker_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bundles_that_are_put_back_after_a_finished_delete_are_not_adopted_without_consent() {
+    let mut source = Source::start(1, "0s").await;
+    let objects: Vec<_> =
+        bundles(&source.path("tier")).into_keys().map(|path| (fs::read(&path).unwrap(), path)).collect();
+    source.restart(keep_copy).await;
+    source.delete_marked().await;
+    source.wait_for_request("the request is done", is_done).await;
+    source.restart(roll_back).await;
+    for (bytes, path) in objects {
+        fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(&path, bytes)).unwrap();
+    }
+    source
+        .assert_refused(&["adopt", &url(&source.path("tier")), "--later-deletes", "apply"], "--accept-data-loss")
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bundle_that_a_copy_empties_behind_recent_records_stays_for_its_original() {
     let mut source = Source::start(1, "1h").await;
     source.restart(|_, settings| settings.replace("after = \"1d\"", "after = \"1s\"")).await;
