@@ -118,6 +118,9 @@ impl DuplicateProcess {
         let boot = BootId(from.read_u64_le().await?);
         let mut address = vec![0; usize::from(from.read_u8().await?)];
         from.read_exact(&mut address).await?;
+        if address.is_empty() || address.iter().any(|byte| !(b' '..=b'~').contains(byte)) {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
         let data_dir = from.read_u128_le().await.ok().map(DataDirId);
         Ok(Self { boot, address: String::from_utf8_lossy(&address).into_owned(), data_dir })
     }
@@ -193,6 +196,7 @@ mod tests {
             DuplicateProcess::read(&mut &written[1..5]).await.is_err()
                 && DuplicateProcess::read(&mut &[][..]).await.is_err()
         );
+        assert!(DuplicateProcess::read(&mut &[3; 40][..]).await.is_err(), "another protocol has no address there");
         let far = DuplicateProcess { address: "a".repeat(300), data_dir: None, ..twin };
         assert_eq!(DuplicateProcess::read(&mut &far.encode()[1..]).await.unwrap().address.len(), 255);
     }
