@@ -266,6 +266,8 @@ pub struct RawNodeLimits {
     pub head_age_max: Option<ConfigDuration>,
     pub connections_max: Option<u64>,
     pub queries_running_max: Option<u64>,
+    pub query_series_max: Option<u64>,
+    pub query_timeout: Option<ConfigDuration>,
     pub disk_warn_percent: Option<u64>,
     pub disk_refuse_percent: Option<u64>,
     pub disk_warn_free: Option<ByteSize>,
@@ -391,6 +393,9 @@ pub struct NodeLimits {
     pub connections_max: u64,
     /// The maximum concurrent queries. Further queries wait.
     pub queries_running_max: u64,
+    /// The maximum number of series in a result.
+    pub query_series_max: u64,
+    pub query_timeout: ConfigDuration,
     /// The disk usage, in percent, at which the node warns. 100 disables the warning.
     pub disk_warn_percent: u64,
     /// The disk usage, in percent, at which the node rejects writes. At 100, it rejects them only when the WAL cannot be written.
@@ -704,6 +709,9 @@ impl RawNodeLimits {
         let age = self.head_age_max.map_or(limits::HEAD_AGE_MAX, |span| span.0);
         check_range(file, "limits.head_age_max (ms)", millis(age), 1_000, millis(limits::KEY_TTL))?;
         let connections = self.connections_max.unwrap_or(limits::CONNECTIONS_MAX as u64);
+        let series = self.query_series_max.unwrap_or(limits::SERIES_MAX as u64);
+        let timeout = self.query_timeout.map_or(limits::QUERY_DEADLINE, |span| span.0);
+        check_range(file, "limits.query_timeout (ms)", millis(timeout), 1_000, millis(limits::QUERY_DEADLINE_MAX))?;
         let queries = self.queries_running_max.unwrap_or(limits::QUERIES_RUNNING_MAX as u64);
         let (warn, refuse) = limits::DISK_PERCENT;
         let refuse =
@@ -730,6 +738,8 @@ impl RawNodeLimits {
             head_age_max: ConfigDuration(age),
             connections_max: check_range(file, "limits.connections_max", connections, 1, 1 << 20)?,
             queries_running_max: check_range(file, "limits.queries_running_max", queries, 1, 1 << 10)?,
+            query_series_max: check_range(file, "limits.query_series_max", series, limits::SERIES_MAX as u64, 100_000)?,
+            query_timeout: ConfigDuration(timeout),
             disk_warn_percent: check_range(file, "limits.disk_warn_percent", warn, 1, refuse)?,
             disk_refuse_percent: refuse,
             disk_warn_free: self.disk_warn_free.unwrap_or(ByteSize(limits::DISK_FREE.0)),

@@ -37,6 +37,8 @@ pub struct Series {
     pub labels: BTreeMap<String, String>,
     /// The values, oldest first. A step without a value is left out.
     pub samples: Vec<Sample>,
+    /// What the node says about the whole result, for example that its quantiles are approximate.
+    pub warnings: Vec<String>,
 }
 
 /// The value of a metric query at one time.
@@ -68,7 +70,7 @@ impl Client {
     /// [`Error::Refused`] if the query is invalid or its result would exceed a limit of the node. A result is never cut.
     pub async fn query_instant(&self, query: &str, time: SystemTime) -> Result<Vec<Series>, Error> {
         let parameters = [("query", query), ("time", &time_text(time))];
-        self.read::<MetricResponse>("/loki/api/v1/query", &parameters).await?.data.into_series()
+        self.read::<MetricResponse>("/loki/api/v1/query", &parameters).await?.into_series()
     }
 
     /// Evaluates a LogQL metric query at every `step` of `range`.
@@ -83,7 +85,7 @@ impl Client {
     ) -> Result<Vec<Series>, Error> {
         let (start, end, step) = (time_text(range.start), time_text(range.end), step.as_secs_f64().to_string());
         let parameters = [("query", query), ("start", &start), ("end", &end), ("step", &step)];
-        self.read::<MetricResponse>("/loki/api/v1/query_range", &parameters).await?.data.into_series()
+        self.read::<MetricResponse>("/loki/api/v1/query_range", &parameters).await?.into_series()
     }
 
     /// Sends the parameters as a form, because proxies log URLs and limit their length.
@@ -183,6 +185,8 @@ impl PageRecord {
 #[derive(Deserialize)]
 struct MetricResponse {
     data: MetricData,
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 /// Seconds since the Unix epoch, and the value as text.
@@ -205,16 +209,18 @@ struct WireSeries {
     values: Vec<WireSample>,
 }
 
-impl MetricData {
+impl MetricResponse {
     fn into_series(self) -> Result<Vec<Series>, Error> {
-        let all = match self {
-            Self::Matrix(series) | Self::Vector(series) => series,
-            Self::Scalar(value) => vec![WireSeries { value: Some(value), ..WireSeries::default() }],
-            Self::Streams(_) => return Err(Error::Response("this is a log query: use `Client::query`".to_owned())),
+        let all = match self.data {
+            MetricData::Matrix(series) | MetricData::Vector(series) => series,
+            MetricData::Scalar(value) => vec![WireSeries { value: Some(value), ..WireSeries::default() }],
+            MetricData::Streams(_) => {
+                return Err(Error::Response("this is a log query: use `Client::query`".to_owned()));
+            }
         };
         let convert = |series: WireSeries| {
             let samples = series.value.into_iter().chain(series.values).map(sample).collect::<Result<_, _>>()?;
-            Ok(Series { labels: series.metric, samples })
+            Ok(Series { labels: series.metric, samples, warnings: self.warnings.clone() })
         };
         all.into_iter().map(convert).collect()
     }

@@ -260,6 +260,8 @@ mutants! {
     /// A block whose value filter lacks a value is skipped although a stream has the value as a label. Triggered by a label filter, such
     /// as `| service="a"`, that names a stream label.
     SkipIgnoresStreamLabels,
+    /// A query in several passes aggregates each partition by itself. Triggered by a group with series in two partitions.
+    GroupSpansPartitions,
     /// A scan uses the labels of a block's first stream for all its rows. Triggered by a block with several streams, and a query that
     /// reads both a field and a stream label.
     StreamBeforeRemembered,

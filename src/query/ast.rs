@@ -308,6 +308,31 @@ impl LabelGrouping {
             Self::Without(names) => names.iter().all(|unwanted| unwanted != name),
         }
     }
+
+    /// Returns true if all series form one group.
+    pub fn is_single(&self) -> bool {
+        matches!(self, Self::By(names) if names.is_empty())
+    }
+
+    /// Returns the grouping by the labels that both keep. It equals this one if `other` keeps all of its labels.
+    pub fn intersection(&self, other: &Self) -> Self {
+        let kept = |names: &[String], by: &Self| names.iter().filter(|name| by.keeps(name)).cloned().collect();
+        match (self, other) {
+            (Self::By(names), _) => Self::By(kept(names, other)),
+            (Self::Without(_), Self::By(names)) => Self::By(kept(names, self)),
+            (Self::Without(own), Self::Without(names)) => Self::Without([own.clone(), kept(names, self)].concat()),
+        }
+    }
+}
+
+impl VectorMatching {
+    /// Returns the grouping that puts matching series together.
+    pub fn grouping(&self) -> LabelGrouping {
+        match self {
+            Self::On(names) => LabelGrouping::By(names.clone()),
+            Self::Ignoring(names) => LabelGrouping::Without(names.clone()),
+        }
+    }
 }
 
 /// The labels on which a binary operator matches series.

@@ -288,6 +288,11 @@ impl QueryError {
         Self::Codec { what: what.to_owned(), version, why }
     }
 
+    /// Returns true if the query might succeed on fewer series.
+    pub fn is_too_large(&self) -> bool {
+        matches!(self, Self::Memory { .. } | Self::AnswerTooLarge { .. } | Self::TooManyNumbers { .. })
+    }
+
     /// Returns the error class, which tells the caller whether to retry.
     pub fn class(&self) -> ErrorClass {
         match self {

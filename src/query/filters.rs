@@ -22,6 +22,9 @@ use super::lexer::TextPosition;
 use super::re2;
 use super::regex_literals::{required_literals, required_literals_in_any_case, texts};
 
+/// A longer list of escaped values is not compiled, because it could exceed `REGEX_BYTES_MAX`.
+const COMPILED_LIST_BYTES_MAX: usize = 4_096;
+
 fn regex_error(pattern: &str, why: impl ToString) -> QueryError {
     let cause = ParseErrorKind::Regex { pattern: pattern.to_owned(), why: why.to_string() };
     TextPosition { line: 1, column: 1 }.error(cause)
@@ -71,7 +74,7 @@ pub(super) fn value_regex(pattern: &str) -> Result<Regex, QueryError> {
 
 #[derive(Clone, Debug)]
 enum ValueMatcher {
-    /// Matches any of these strings exactly.
+    /// Matches any of these strings exactly. They are sorted.
     EqualsAny(Vec<String>),
     /// Matches any non-empty value.
     NonEmpty,
@@ -85,11 +88,29 @@ fn simple_matcher(pattern: &str) -> Option<ValueMatcher> {
     let pattern = pattern.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')).unwrap_or(pattern);
     match pattern {
         ".+" => Some(ValueMatcher::NonEmpty),
-        _ => pattern
-            .split('|')
-            .all(is_text)
-            .then(|| ValueMatcher::EqualsAny(pattern.split('|').map(str::to_owned).collect())),
+        _ => pattern.split('|').all(is_text).then(|| literals(pattern)).flatten(),
     }
+}
+
+/// Reads alternatives that have no syntax but escapes.
+fn literals(pattern: &str) -> Option<ValueMatcher> {
+    let pattern = pattern.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')).unwrap_or(pattern);
+    let (mut values, mut characters) = (vec![String::new()], pattern.chars());
+    while let Some(character) = characters.next() {
+        match character {
+            '|' => values.push(String::new()),
+            '\\' => values.last_mut()?.push(characters.next().filter(|next| regex_syntax::is_meta_character(*next))?),
+            '.' | '+' | '*' | '?' | '(' | ')' | '[' | ']' | '{' | '}' | '^' | '$' => return None,
+            _ => values.last_mut()?.push(character),
+        }
+    }
+    values.sort_unstable();
+    Some(ValueMatcher::EqualsAny(values))
+}
+
+/// Fails for a label's regular expression that older builds cannot compile.
+pub(super) fn check_storable(pattern: &str) -> Result<(), QueryError> {
+    simple_matcher(pattern).map_or_else(|| value_regex(pattern).map(drop), |_| Ok(()))
 }
 
 /// A compiled label matcher.
@@ -107,7 +128,8 @@ impl CompiledLabelMatcher {
     /// Compiles a matcher. Returns a parse error if its regular expression is invalid.
     pub fn new(matcher: &Matcher) -> Result<Self, QueryError> {
         let regex = matches!(matcher.op, LabelMatchOp::Matches | LabelMatchOp::NotMatches);
-        let value = match (regex, simple_matcher(&matcher.value)) {
+        let long_list = || literals(&matcher.value).filter(|_| matcher.value.len() > COMPILED_LIST_BYTES_MAX);
+        let value = match (regex, simple_matcher(&matcher.value).or_else(long_list)) {
             (false, _) => ValueMatcher::EqualsAny(vec![matcher.value.clone()]),
             (true, Some(value)) => value,
             (true, None) => ValueMatcher::Regex(value_regex(&matcher.value)?),
@@ -131,6 +153,9 @@ impl CompiledLabelMatcher {
     /// Returns true if the value matches. Pass the empty string for a missing label.
     pub fn matches(&self, value: &str) -> bool {
         let found = match &self.value {
+            ValueMatcher::EqualsAny(texts) if texts.len() > 8 => {
+                texts.binary_search_by(|text| text.as_str().cmp(value)).is_ok()
+            }
             ValueMatcher::EqualsAny(texts) => texts.iter().any(|text| text == value),
             ValueMatcher::NonEmpty => !value.is_empty(),
             ValueMatcher::Regex(regex) => regex.is_match(value),

@@ -18,6 +18,7 @@ pub mod merge;
 pub mod overview;
 pub mod parser;
 pub mod partial;
+pub mod partition;
 pub mod pipeline;
 pub mod plan;
 pub mod quantity;

@@ -3,32 +3,29 @@
 //! Records are ordered by timestamp, shard and offset. Counts and samples are merged per series before any expression is evaluated, so
 //! sums, averages and extremes cover whole series. If a partial result was truncated, [`ResultMerger::add`] returns the follow-up request.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+mod metric;
+mod passes;
+mod ranges;
+mod stages;
+
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use millpond_base::id::ShardId;
 use millpond_base::label::Labels;
-use millpond_base::limits::{PAGE_BYTES_MAX, QUERY_BYTES_MAX, QUERY_NUMBERS_MAX, SERIES_MAX};
-use millpond_base::mutant;
+use millpond_base::limits::PAGE_BYTES_MAX;
 use millpond_base::retention::HiddenRecordsFilter;
 
-use super::ast::{LabelMatchOp, RangeAggregationExpr, RangeOp};
 use super::error::QueryError;
-use super::evaluate::{MetricEvaluator, MetricValue, Series};
+use super::evaluate::Series;
 use super::explain::{QueryExplanation, ShardExplainStats};
 use super::overview::{OverviewMerger, OverviewResult};
-use super::partial::{
-    CountTable, ITEM_BYTES, NameValuePairs, PartialAggregateSeries, PartialData, PartialRecords, PartialResult,
-    ScanStats, pairs_bytes,
-};
-use super::plan::{
-    EvalPoints, LogQuery, MetricQuery, Query, ShardOperation, ShardRequest, SortDirection, UnwrapQuery, leaves,
-};
-use super::range::{PartialAggregateKind, RangeEvaluator, SeriesAggregates};
+use super::partial::{ITEM_BYTES, NameValuePairs, PartialData, PartialRecords, PartialResult, ScanStats, pairs_bytes};
+use super::plan::{EvalPoints, LogQuery, Query, ShardOperation, ShardRequest, SortDirection};
 use super::search::page::RecordId;
-use super::series::SeriesIndex;
+use metric::MetricMerger;
+pub use metric::{APPROXIMATE, MergeLimits};
 
 /// A record in a query result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,81 +72,18 @@ pub struct QueryResult {
     pub parts: u64,
     /// The shards that could not be read, with reasons. Empty unless the caller allowed partial results.
     pub missing: Vec<(ShardId, String)>,
-    /// A warning that does not make the result partial.
-    pub notice: Option<String>,
+    /// The warnings that are not about missing shards.
+    pub notices: Vec<String>,
     /// Execution details, if requested.
     pub explanation: Option<QueryExplanation>,
     /// The last record of a page, if more follow it.
     pub next: Option<RecordId>,
 }
 
-type CountsBySeries = SeriesIndex<SeriesPoints>;
-
-/// The counts of one series by ascending point. The single point of an instant query needs no allocation.
-#[derive(Debug)]
-enum SeriesPoints {
-    One([(u32, u64); 1]),
-    Many(Vec<(u32, u64)>),
-}
-
-impl Default for SeriesPoints {
-    fn default() -> Self {
-        Self::Many(Vec::new())
-    }
-}
-
-impl SeriesPoints {
-    fn as_mut_slice(&mut self) -> &mut [(u32, u64)] {
-        match self {
-            Self::One(point) => point,
-            Self::Many(points) => points,
-        }
-    }
-
-    /// Adds counts to those at the same points. `more` must ascend by point.
-    fn add(&mut self, more: &[(u32, u64)]) {
-        let add =
-            |count: &mut u64, more: u64| *count = count.saturating_add(if mutant!(CountsNotAdded) { 0 } else { more });
-        let sum = self.as_mut_slice();
-        if sum.iter().map(|(point, _)| point).eq(more.iter().map(|(point, _)| point)) {
-            sum.iter_mut().zip(more).for_each(|((_, count), (_, more))| add(count, *more));
-        } else if let ([], [point]) = (&*sum, more) {
-            *self = Self::One([*point]);
-        } else {
-            let mut merged = Vec::with_capacity(sum.len() + more.len());
-            let mut more = more.iter().copied().peekable();
-            for (point, mut count) in sum.iter().copied() {
-                merged.extend(std::iter::from_fn(|| more.next_if(|(other, _)| *other < point)));
-                more.next_if(|(other, _)| *other == point).into_iter().for_each(|(_, more)| add(&mut count, more));
-                merged.push((point, count));
-            }
-            merged.extend(more);
-            merged.shrink_to_fit();
-            *self = Self::Many(merged);
-        }
-    }
-
-    fn into_vec(self) -> Vec<(u32, u64)> {
-        match self {
-            Self::One(point) => point.into(),
-            Self::Many(points) => points,
-        }
-    }
-}
-
-/// The shards' partial results for one range aggregation, merged per series.
-#[derive(Debug)]
-enum RangeAccumulator {
-    Counts(CountsBySeries),
-    /// The partial aggregates of unwrapped values for each series, and the kind of aggregate that they all are.
-    Folds(PartialAggregateKind, BTreeMap<Labels, SeriesAggregates>),
-}
-
 #[derive(Debug)]
 enum MergeState {
     Records(Vec<ResultRecord>),
-    /// For a metric query, one accumulator per range aggregation, in the order of the shard requests.
-    Ranges(Vec<RangeAccumulator>),
+    Metric(Box<MetricMerger>),
     Texts(BTreeSet<String>),
     Series(BTreeSet<Labels>),
     Overview(Box<OverviewMerger>),
@@ -168,8 +102,7 @@ pub struct ResultMerger {
     missing: Vec<(ShardId, String)>,
     partial_stats: Option<Vec<ShardExplainStats>>,
     bytes: usize,
-    /// The number of samples held individually in memory, for `quantile_over_time` and `rate_counter`.
-    buffered_sample_count: usize,
+    limits: MergeLimits,
     /// Whether the result is a page. The query's limit is then one more than the page's, which shows whether more records follow.
     is_paged: bool,
     /// The record after which the page starts.
@@ -199,10 +132,13 @@ fn key(direction: SortDirection, record: &ResultRecord) -> (i64, u32, u64) {
 impl ResultMerger {
     /// Creates an empty merger. Without a tenant, the query reads all tenants.
     pub fn new<'a>(query: Query, tenant: impl Into<Option<&'a str>>) -> Self {
-        let tenant = tenant.into();
+        Self::with_limits(query, tenant.into(), MergeLimits::default())
+    }
+
+    pub fn with_limits(query: Query, tenant: Option<&str>, limits: MergeLimits) -> Self {
         let state = match &query {
             Query::Logs(_) => MergeState::Records(Vec::new()),
-            Query::Metric(_) => MergeState::Ranges(query.requests(tenant).iter().map(RangeAccumulator::new).collect()),
+            Query::Metric(metric) => MergeState::Metric(Box::new(MetricMerger::new(metric, limits))),
             Query::Streams(streams) if streams.want == super::plan::StreamsResultKind::Series => {
                 MergeState::Series(BTreeSet::new())
             }
@@ -222,7 +158,7 @@ impl ResultMerger {
             missing,
             partial_stats: None,
             bytes: 0,
-            buffered_sample_count: 0,
+            limits,
             is_paged: false,
             cursor: None,
         }
@@ -271,8 +207,13 @@ impl ResultMerger {
         ShardRequest { tenant: self.tenant.clone(), want, hidden: self.hidden.clone(), tenant_label: self.tenant_label }
     }
 
-    /// Returns the requests to send to every shard.
+    /// Returns the requests to send to every shard in this pass.
     pub fn requests(&self) -> Vec<ShardRequest> {
+        let MergeState::Metric(metric) = &self.state else { return self.first_requests() };
+        metric.operations().into_iter().map(|operation| self.request(operation)).collect()
+    }
+
+    fn first_requests(&self) -> Vec<ShardRequest> {
         self.query.requests(self.tenant.as_deref()).into_iter().map(|request| self.request(request.want)).collect()
     }
 
@@ -282,20 +223,10 @@ impl ResultMerger {
     /// # Errors
     /// `QueryError::Memory` or `QueryError::TooManyNumbers` if a per-query limit is exceeded. `QueryError::Codec` if the partial result
     /// does not match the request.
-    pub fn add(&mut self, request: usize, partial: PartialResult) -> Result<Option<ShardRequest>, QueryError> {
-        let PartialResult { shard, seen: scanned, weighed: pruning, made: read_info, found, outcome, .. } = partial;
+    pub fn add(&mut self, mut request: usize, partial: PartialResult) -> Result<Option<ShardRequest>, QueryError> {
+        let PartialResult { shard, seen: scanned, weighed: pruning, made: read_info, found, outcome, bounds, .. } =
+            partial;
         self.stats.add(&scanned);
-        if let Some(parts) = &mut self.partial_stats {
-            parts.push(ShardExplainStats {
-                shard,
-                request,
-                scanned,
-                pruning,
-                read_info,
-                cache: outcome.cache,
-                tier: outcome.storage.tier,
-            });
-        }
         self.parts += 1;
         let mut next = None;
         match (&mut self.state, found) {
@@ -305,12 +236,9 @@ impl ResultMerger {
                 self.bytes = held.iter().map(record_bytes).sum();
                 next = after.map(|after| LogQuery { after: Some(after), ..query.clone() });
             }
-            (MergeState::Ranges(ranges), found @ (PartialData::Counts(_) | PartialData::Folds(_))) => {
-                let Query::Metric(query) = &self.query else { unreachable!("ranges are gathered for metric queries") };
-                let held = ranges.get_mut(request).ok_or_else(|| mismatch("has an unknown request index"))?;
-                let (bytes, numbers) = held.add(found, query.points.count)?;
-                self.bytes += bytes;
-                self.buffered_sample_count += numbers;
+            (MergeState::Metric(metric), found) => {
+                request = metric.add(request, found, outcome.ranges.is_empty().then_some(&bounds))?;
+                self.bytes = metric.bytes();
             }
             (MergeState::Texts(held), PartialData::Texts(found)) => {
                 self.bytes += found.iter().map(|text| text.len() + ITEM_BYTES).sum::<usize>();
@@ -323,16 +251,22 @@ impl ResultMerger {
             (MergeState::Overview(held), found) => {
                 self.bytes = held.add(found).ok_or_else(|| mismatch("has the wrong result type"))?;
             }
-            (MergeState::Records(_) | MergeState::Ranges(_) | MergeState::Texts(_) | MergeState::Series(_), _) => {
+            (MergeState::Records(_) | MergeState::Texts(_) | MergeState::Series(_), _) => {
                 return Err(mismatch("has the wrong result type"));
             }
         }
-        if self.buffered_sample_count > QUERY_NUMBERS_MAX {
-            return Err(QueryError::TooManyNumbers { max: QUERY_NUMBERS_MAX });
+        if let Some(parts) = &mut self.partial_stats {
+            parts.push(ShardExplainStats {
+                shard,
+                request,
+                scanned,
+                pruning,
+                read_info,
+                cache: outcome.cache,
+                tier: outcome.storage.tier,
+            });
         }
-        if self.bytes > QUERY_BYTES_MAX {
-            return Err(QueryError::Memory { max: QUERY_BYTES_MAX });
-        }
+        self.limits.check_memory(self.bytes)?;
         Ok(next.map(|query| self.request(ShardOperation::Records(query))))
     }
 
@@ -365,14 +299,24 @@ impl ResultMerger {
         self.missing.push((shard, why));
     }
 
+    /// Ends a pass, once all of its reads are added or one has failed. Returns true if the new [`ResultMerger::requests`] must be read.
+    pub fn end_pass(&mut self, outcome: Result<(), QueryError>) -> Result<bool, QueryError> {
+        let MergeState::Metric(metric) = &mut self.state else { return outcome.map(|()| false) };
+        let has_more = metric.end_pass(outcome)?;
+        if has_more {
+            self.bytes = metric.bytes();
+        }
+        Ok(has_more)
+    }
+
     /// Computes the final result.
     ///
     /// # Errors
     /// `QueryError::TooManySeries` or `QueryError::Memory` if a limit is exceeded, or an error from vector matching.
     pub fn finish(mut self) -> Result<QueryResult, QueryError> {
         let parts = self.partial_stats.take();
-        let explanation = parts.map(|parts| QueryExplanation::new(&self.query, &self.requests(), parts));
-        let mut next = None;
+        let explanation = parts.map(|parts| QueryExplanation::new(&self.query, &self.first_requests(), parts));
+        let (mut next, mut notices) = (None, Vec::new());
         let data = match (self.state, &self.query) {
             (MergeState::Records(mut records), Query::Logs(query))
                 if self.is_paged && records.len() == query.limit as usize =>
@@ -382,17 +326,15 @@ impl ResultMerger {
                 ResultData::Records(records)
             }
             (MergeState::Records(records), _) => ResultData::Records(records),
-            (MergeState::Ranges(ranges), Query::Metric(query)) => metric(query, ranges)?,
-            (MergeState::Ranges(_), Query::Logs(_) | Query::Streams(_) | Query::Overview(_)) => {
-                unreachable!("ranges are gathered for metric queries")
-            }
+            (MergeState::Metric(metric), _) => metric.finish(&mut notices)?,
             (MergeState::Texts(texts), _) => ResultData::Texts(texts.into_iter().collect()),
             (MergeState::Series(series), _) => ResultData::Series(series.into_iter().collect()),
             (MergeState::Overview(overseen), _) => overseen.finish(),
         };
         let mut missing = self.missing;
         missing.sort();
-        Ok(QueryResult { data, stats: self.stats, parts: self.parts, missing, notice: None, explanation, next })
+        missing.dedup();
+        Ok(QueryResult { data, stats: self.stats, parts: self.parts, missing, notices, explanation, next })
     }
 }
 
@@ -436,143 +378,16 @@ fn add_records(
     Ok((!full || !beyond).then_some(after))
 }
 
-/// Adds a shard's counts. Returns the growth in memory, including what the series take once they are evaluated.
-fn add_counts(held: &mut CountsBySeries, found: &CountTable) -> usize {
-    let mut grown = 0;
-    for (series, (key, points)) in held.numbers(found.keys()).into_iter().zip(found.iter()) {
-        let sum = held.value_mut(series);
-        let before = sum.as_mut_slice().len();
-        sum.add(points);
-        grown += (sum.as_mut_slice().len() - before) * size_of::<(u32, u64)>()
-            + if before == 0 { key.len() + ITEM_BYTES } else { 0 };
-    }
-    grown
-}
-
-impl RangeAccumulator {
-    fn new(request: &ShardRequest) -> Self {
-        match &request.want {
-            ShardOperation::Numbers(UnwrapQuery { keep, .. }) => Self::Folds(*keep, BTreeMap::new()),
-            ShardOperation::Counts(_)
-            | ShardOperation::Records(_)
-            | ShardOperation::Streams(_)
-            | ShardOperation::Offsets(_)
-            | ShardOperation::Overview(_) => Self::Counts(CountsBySeries::default()),
-        }
-    }
-
-    /// Merges one shard's counts or partial aggregates. Returns the memory they use in bytes, and how many samples they keep individually
-    /// (for `quantile_over_time` and `rate_counter`).
-    fn add(&mut self, found: PartialData, points: u32) -> Result<(usize, usize), QueryError> {
-        match (self, found) {
-            (Self::Counts(held), PartialData::Counts(found)) => {
-                if found.iter().flat_map(|(_, points)| points).any(|(point, _)| *point >= points) {
-                    return Err(mismatch("has points outside the requested range"));
-                }
-                Ok((add_counts(held, &found), 0))
-            }
-            (Self::Folds(keep, held), PartialData::Folds(found)) => {
-                let folds = found.iter().flat_map(|series| &series.folds);
-                if folds.clone().any(|((first, past), fold)| first >= past || *past > points || fold.kind() != *keep) {
-                    return Err(mismatch("has points or an aggregation that were not requested"));
-                }
-                let numbers = folds.map(|(_, fold)| fold.buffered_samples()).sum();
-                Ok((found.into_iter().map(|series| add_folds(held, series)).sum(), numbers))
-            }
-            (Self::Counts(_) | Self::Folds(..), _) => Err(mismatch("has the wrong result type")),
-        }
-    }
-
-    /// Computes the series of the range aggregation and subtracts their size from the memory allowance `left`.
-    fn series(
-        self,
-        range: &RangeAggregationExpr,
-        points: EvalPoints,
-        left: &mut usize,
-    ) -> Result<Vec<Series>, QueryError> {
-        let windows = RangeEvaluator { op: range.op, parameter: range.parameter, window: range.window, points };
-        if range.op == RangeOp::AbsentOverTime {
-            let present: BTreeSet<u32> = match self {
-                Self::Counts(counts) => {
-                    counts.into_parts().1.into_iter().flat_map(SeriesPoints::into_vec).map(|(point, _)| point).collect()
-                }
-                Self::Folds(_, folds) => {
-                    let values = folds.into_values().flat_map(|folds| windows.evaluate_folds(folds));
-                    values.map(|(point, _)| point).collect()
-                }
-            };
-            return Ok(vec![Series { labels: equal_labels(range), points: windows.absent(present.into_iter()) }]);
-        }
-        let series: Box<dyn Iterator<Item = Series>> = match self {
-            Self::Counts(counts) => Box::new(
-                counts
-                    .into_sorted()
-                    .into_iter()
-                    .map(|(labels, counts)| Series { labels, points: windows.evaluate_counts(counts.into_vec()) }),
-            ),
-            Self::Folds(_, folds) => Box::new(
-                folds.into_iter().map(|(labels, folds)| Series { labels, points: windows.evaluate_folds(folds) }),
-            ),
-        };
-        let mut all = Vec::new();
-        for series in series {
-            let bytes = series.points.capacity() * size_of::<(u32, f64)>() + ITEM_BYTES;
-            *left = left.checked_sub(bytes).ok_or(QueryError::Memory { max: QUERY_BYTES_MAX })?;
-            all.push(series);
-        }
-        Ok(all)
-    }
-}
-
-/// Adds the partial aggregates of one series. Returns the growth in memory.
-fn add_folds(held: &mut BTreeMap<Labels, SeriesAggregates>, series: PartialAggregateSeries) -> usize {
-    let held = held.entry(Labels::new(series.labels)).or_default();
-    let mut grown = if held.is_empty() { ITEM_BYTES } else { 0 };
-    for (run, fold) in series.folds {
-        grown += match held.entry(run) {
-            Entry::Occupied(mut known) => known.get_mut().merge_measured(&fold),
-            Entry::Vacant(place) => place.insert(fold).bytes(),
-        };
-    }
-    grown
-}
-
-/// Returns the labels of the series that `absent_over_time` produces: those that appear once in the selector, with `=`.
-fn equal_labels(range: &RangeAggregationExpr) -> Labels {
-    let matchers = &range.logs.matchers;
-    let is_unique = |name: &str| matchers.iter().filter(|matcher| matcher.name == name).count() == 1;
-    let equal = matchers.iter().filter(|matcher| matcher.op == LabelMatchOp::Equal && is_unique(&matcher.name));
-    Labels::new(equal.map(|matcher| (matcher.name.as_str(), matcher.value.as_str())))
-}
-
-fn metric(query: &MetricQuery, ranges: Vec<RangeAccumulator>) -> Result<ResultData, QueryError> {
-    let MetricQuery { points, instant, .. } = *query;
-    let when = MetricEvaluator { points, instant };
-    let mut left = QUERY_BYTES_MAX;
-    let series = leaves(&query.expr).into_iter().zip(ranges);
-    let series = series.map(|(leaf, ranged)| ranged.series(leaf.range, query.points_of(leaf.range), &mut left));
-    let series = series.collect::<Result<Vec<_>, _>>()?;
-    let series = match when.evaluate(&query.expr, &mut series.into_iter())? {
-        MetricValue::Scalar(value) if instant => return Ok(ResultData::Scalar(points.start, value)),
-        MetricValue::Scalar(value) => vec![when.constant(value)],
-        MetricValue::Vector(series) => series,
-    };
-    if series.len() > SERIES_MAX {
-        return Err(QueryError::TooManySeries { max: SERIES_MAX });
-    }
-    if !instant {
-        return Ok(ResultData::Matrix(points, series));
-    }
-    let values = series.into_iter().map(|series| (series.labels, series.points[0].1)).collect();
-    Ok(ResultData::Vector(points.start, values))
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::ast::UnwrapClause;
     use super::super::range::{PartialAggregate, UnwrappedSample};
+    use super::ranges::equal_labels;
     use super::*;
-    use crate::ast::{LogExpr, Matcher, MetricExpr, UnwrapConversion};
+    use crate::ast::{LabelMatchOp, LogExpr, Matcher, MetricExpr, RangeAggregationExpr, RangeOp, UnwrapConversion};
+    use crate::partial::{CountTable, PartialAggregateSeries};
+    use crate::plan::MetricQuery;
+    use millpond_base::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX};
 
     fn gather(op: RangeOp) -> ResultMerger {
         let unwrap = UnwrapClause { label: "n".into(), convert: UnwrapConversion::Number, filters: Vec::new() };

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::error::QueryError;
 use super::overview::PartialOverview;
+use super::partition::BucketBounds;
 use super::plan::{decode, encode};
 use super::range::{PartialAggregate, PointRange};
 use super::series::{SeriesKeys, key_of, pairs_of};
@@ -148,7 +149,7 @@ pub enum PartialData {
     Records(PartialRecords),
     /// Counts per series, in no particular order.
     Counts(CountTable),
-    /// Partial aggregates per series, sorted by labels.
+    /// Partial aggregates per series, in no particular order.
     Folds(Vec<PartialAggregateSeries>),
     /// Label names or values.
     Texts(BTreeSet<String>),
@@ -362,17 +363,24 @@ pub struct PartialResult {
     /// Omitted if empty, so that older versions can decode the result.
     #[serde(default, skip_serializing_if = "ReadOutcome::is_default")]
     pub outcome: ReadOutcome,
+    /// Sent only if the request asked for them.
+    #[serde(default, skip_serializing)]
+    pub bounds: BucketBounds,
 }
 
 impl PartialResult {
     /// Creates a result without statistics.
     pub fn new(shard: ShardId, end: u64, found: PartialData) -> Self {
-        let (seen, weighed, made, outcome) = Default::default();
-        Self { shard, end, seen, weighed, made, found, outcome }
+        let (seen, weighed, made, outcome, bounds) = Default::default();
+        Self { shard, end, seen, weighed, made, found, outcome, bounds }
     }
 
     /// Estimates the memory used by the result.
     pub fn bytes(&self) -> usize {
+        self.found_bytes() + self.bounds.bytes()
+    }
+
+    fn found_bytes(&self) -> usize {
         let set = |pairs: &NameValuePairs| pairs_bytes(pairs) + ITEM_BYTES;
         match &self.found {
             PartialData::Records(found) => {
@@ -396,7 +404,13 @@ impl PartialResult {
 
     /// Encodes the result for another node. Fails with `QueryError::AnswerTooLarge` if it exceeds the message size limit.
     pub fn encode(&self) -> Result<Vec<u8>, QueryError> {
-        let mut bytes = encode(self);
+        let Self { shard, end, seen, weighed, made, found, outcome, bounds } = self;
+        // Fields are positional, so an empty `outcome` must be written if another field follows it.
+        let mut bytes = if bounds.bytes() > 0 {
+            encode(&(shard, end, seen, weighed, made, found, outcome, bounds))
+        } else {
+            encode(self)
+        };
         // Release the spare capacity, because the buffer may be queued for a while.
         bytes.shrink_to_fit();
         if bytes.len() > PARTIAL_BYTES_MAX {

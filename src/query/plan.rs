@@ -8,7 +8,7 @@
 
 use std::ops::RangeInclusive;
 
-use millpond_base::limits::{POINTS_MAX, QUERY_RANGES_MAX, RECORDS_PER_RESULT, STEPS_MAX};
+use millpond_base::limits::{POINTS_MAX, RECORDS_PER_RESULT, REQUEST_RANGES_MAX, STEPS_MAX};
 use millpond_base::retention::HiddenRecordsFilter;
 use millpond_base::versioned;
 use serde::de::DeserializeOwned;
@@ -22,9 +22,10 @@ use super::error::QueryError;
 use super::lexer::TextPosition;
 use super::overview::detected::FieldsQuery;
 use super::overview::{OverviewOperation, OverviewQuery};
-use super::parser;
+use super::parser::{self, ParseLimits};
+use super::partition::SeriesPartition;
 use super::pipeline::{CompiledUnwrap, LogPipeline};
-use super::range::PartialAggregateKind;
+use super::range::{PartialAggregateKind, RangeEvaluator};
 
 const VERSION: u8 = 3;
 const SECOND: i64 = 1_000_000_000;
@@ -133,6 +134,8 @@ pub struct CountQuery {
     pub points: EvalPoints,
     /// The `by` or `without` clause that the shard applies. If `None`, series are grouped by all labels and metadata fields.
     pub grouping: Option<LabelGrouping>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition: Option<SeriesPartition>,
 }
 
 /// A request to aggregate unwrapped values per series in sliding windows.
@@ -147,6 +150,8 @@ pub struct UnwrapQuery {
     pub points: EvalPoints,
     /// The `by` or `without` clause that the shard applies. If `None`, series are grouped by all labels and metadata fields.
     pub grouping: Option<LabelGrouping>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition: Option<SeriesPartition>,
 }
 
 /// The kind of result that a query about streams returns: label names, the values of one label, or label sets.
@@ -177,7 +182,10 @@ impl StreamsQuery {
         if end < start {
             return Err(QueryError::parameter("end", end, "a time at or after start"));
         }
-        let selectors = selectors.iter().map(|text| parser::parse_selector(text)).collect::<Result<_, _>>()?;
+        let selectors = selectors
+            .iter()
+            .map(|text| parser::parse_selector_within(text, ParseLimits::REQUEST))
+            .collect::<Result<_, _>>()?;
         Ok(Self { want, selectors, start, end })
     }
 }
@@ -214,6 +222,15 @@ pub enum ShardOperation {
 }
 
 impl ShardOperation {
+    pub(super) fn partition(&self) -> Option<&SeriesPartition> {
+        match self {
+            Self::Counts(CountQuery { partition, .. }) | Self::Numbers(UnwrapQuery { partition, .. }) => {
+                partition.as_ref()
+            }
+            Self::Records(_) | Self::Streams(_) | Self::Offsets(_) | Self::Overview(_) => None,
+        }
+    }
+
     /// Returns true if nodes that predate the cluster version `SCALING` cannot decode the operation.
     pub fn needs_search_support(&self) -> bool {
         match self {
@@ -273,6 +290,10 @@ impl ShardRequest {
             let why = "the window, step or number of points is out of range".to_owned();
             return Err(QueryError::Codec { what: "request".to_owned(), version: Some(VERSION), why });
         }
+        if request.want.partition().is_some_and(|partition| !partition.is_valid()) {
+            let why = "the number of hash buckets is out of range".to_owned();
+            return Err(QueryError::Codec { what: "request".to_owned(), version: Some(VERSION), why });
+        }
         if let ShardOperation::Overview(want) = &request.want
             && !want.is_valid()
         {
@@ -315,7 +336,16 @@ pub fn limit(request: Option<u64>) -> Result<u32, QueryError> {
 /// Parses a query and checks that all of its stages compile, so that errors are reported with the stage's position before any shard is
 /// contacted.
 pub fn parse(text: &str) -> Result<LogQlExpr, QueryError> {
-    let (expr, positions) = parser::parse_with_positions(text)?;
+    parse_within(text, ParseLimits::STORED)
+}
+
+/// Like [`parse`], with the higher limits of a query that is not stored.
+pub fn parse_request(text: &str) -> Result<LogQlExpr, QueryError> {
+    parse_within(text, ParseLimits::REQUEST)
+}
+
+fn parse_within(text: &str, limits: ParseLimits) -> Result<LogQlExpr, QueryError> {
+    let (expr, positions) = parser::parse_with_positions(text, limits)?;
     let mut positions = positions.into_iter();
     match &expr {
         LogQlExpr::Logs(logs) => compile(logs, &mut positions)?,
@@ -366,7 +396,7 @@ impl Query {
         if end < start {
             return Err(QueryError::parameter("end", end, "a time at or after start"));
         }
-        match parse(text)? {
+        match parse_request(text)? {
             LogQlExpr::Logs(logs) => {
                 let limit = limit(parameters.limit)?;
                 Ok(Self::Logs(LogQuery { logs, start, end, limit, direction, after: None }))
@@ -394,7 +424,7 @@ impl Query {
 
     /// Plans an instant query (`/query`). Log queries are rejected.
     pub fn instant(text: &str, time: i64) -> Result<Self, QueryError> {
-        match parse(text)? {
+        match parse_request(text)? {
             LogQlExpr::Logs(_) => Err(QueryError::LogsAtInstant),
             LogQlExpr::Metric(expr) => {
                 let points = EvalPoints { start: time, step: SECOND, count: 1 };
@@ -404,15 +434,8 @@ impl Query {
     }
 
     fn metric(query: MetricQuery) -> Result<Self, QueryError> {
-        let ranges = leaves(&query.expr);
-        if ranges.len() > QUERY_RANGES_MAX {
-            return Err(QueryError::parameter(
-                "query",
-                format!("{} range expressions", ranges.len()),
-                "fewer range expressions",
-            ));
-        }
-        for RangeAggregationRef { range, .. } in ranges {
+        query.expr.check_ranges(REQUEST_RANGES_MAX)?;
+        for range in query.expr.ranges() {
             if query.points.earlier(range.offset).is_none() {
                 return Err(QueryError::parameter(
                     "offset",
@@ -435,7 +458,9 @@ impl Query {
         let tenant = tenant.into().map(str::to_owned);
         let wants = match self {
             Self::Logs(logs) => vec![ShardOperation::Records(logs.clone())],
-            Self::Metric(metric) => leaves(&metric.expr).iter().map(|leaf| metric.shard_operation(leaf)).collect(),
+            Self::Metric(metric) => {
+                leaves(&metric.expr).iter().map(|leaf| metric.shard_operation(leaf, None)).collect()
+            }
             Self::Streams(streams) => vec![ShardOperation::Streams(streams.clone())],
             Self::Overview(overview) => overview.shard_operations(),
         };
@@ -453,7 +478,7 @@ pub(super) struct RangeAggregationRef<'a> {
 }
 
 /// Returns true if the vector aggregation can be pushed down to the shards without changing the result.
-fn can_push_down(above: AggregateOp, range: RangeOp) -> bool {
+pub(super) fn can_push_down(above: AggregateOp, range: RangeOp) -> bool {
     match above {
         AggregateOp::Sum => match range {
             RangeOp::CountOverTime
@@ -489,7 +514,7 @@ fn can_push_down(above: AggregateOp, range: RangeOp) -> bool {
 impl RangeAggregationRef<'_> {
     /// Returns the grouping for the shards to apply. The parent aggregation is pushed down if possible, as for a sum of sums. Other
     /// aggregations need whole series, because a stream may span several shards. `absent_over_time` has a single series.
-    fn grouping(&self) -> Option<LabelGrouping> {
+    pub(super) fn grouping(&self) -> Option<LabelGrouping> {
         if self.range.op == RangeOp::AbsentOverTime {
             return Some(LabelGrouping::By(Vec::new()));
         }
@@ -522,6 +547,16 @@ pub(super) fn leaves(expr: &MetricExpr) -> Vec<RangeAggregationRef<'_>> {
 }
 
 impl MetricExpr {
+    /// Fails if the expression has more than `max` range aggregations.
+    pub fn check_ranges(&self, max: usize) -> Result<(), QueryError> {
+        match leaves(self).len() {
+            count if count > max => {
+                Err(QueryError::parameter("query", format!("{count} range expressions"), &format!("at most {max}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the range aggregations in the expression, from left to right.
     pub fn ranges(&self) -> Vec<&RangeAggregationExpr> {
         leaves(self).into_iter().map(|leaf| leaf.range).collect()
@@ -534,18 +569,37 @@ impl MetricQuery {
         self.points.earlier(range.offset).unwrap_or(self.points)
     }
 
+    pub(super) fn range_evaluator(&self, range: &RangeAggregationExpr) -> RangeEvaluator {
+        RangeEvaluator { op: range.op, parameter: range.parameter, window: range.window, points: self.points_of(range) }
+    }
+
     /// Builds the shard operation for a range aggregation.
-    fn shard_operation(&self, leaf: &RangeAggregationRef<'_>) -> ShardOperation {
+    pub(super) fn shard_operation(
+        &self,
+        leaf: &RangeAggregationRef<'_>,
+        partition: Option<SeriesPartition>,
+    ) -> ShardOperation {
         let range = leaf.range;
         let RangeAggregationExpr { op, window, .. } = *range;
         let (logs, points, grouping) = (range.logs.clone(), self.points_of(range), leaf.grouping());
         match (&range.unwrap, PartialAggregateKind::of(op)) {
-            (Some(unwrap), Some(keep)) => {
-                ShardOperation::Numbers(UnwrapQuery { logs, unwrap: unwrap.clone(), keep, window, points, grouping })
-            }
-            (Some(_), None) | (None, _) => {
-                ShardOperation::Counts(CountQuery { logs, bytes: op.counts_bytes(), window, points, grouping })
-            }
+            (Some(unwrap), Some(keep)) => ShardOperation::Numbers(UnwrapQuery {
+                logs,
+                unwrap: unwrap.clone(),
+                keep,
+                window,
+                points,
+                grouping,
+                partition,
+            }),
+            (Some(_), None) | (None, _) => ShardOperation::Counts(CountQuery {
+                logs,
+                bytes: op.counts_bytes(),
+                window,
+                points,
+                grouping,
+                partition,
+            }),
         }
     }
 }
@@ -643,8 +697,8 @@ mod tests {
         for whole in ["max by (x) (RANGE)", "count(RANGE)", "sum(avg(RANGE))", "sum(RANGE + 1)", "RANGE"] {
             assert_eq!(grouping(&whole.replace("RANGE", range)), None, "{whole}");
         }
-        let five = [range; 5].join(" + ");
-        assert!(Query::instant(&five, 0).is_err());
+        assert!(Query::instant(&[range; REQUEST_RANGES_MAX].join(" + "), 0).is_ok());
+        assert!(Query::instant(&[range; REQUEST_RANGES_MAX + 1].join(" + "), 0).is_err());
     }
 
     fn operation_of(text: &str) -> ShardOperation {

@@ -5,6 +5,7 @@
 //! Aggregates with the same range merge across shards in any order. The value at a point combines all aggregates whose range contains it.
 
 mod quantile;
+mod sketch;
 mod slide;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use std::ops::RangeInclusive;
 use millpond_base::mutant;
 use quantile::quantile;
 use serde::{Deserialize, Serialize};
+pub use sketch::QuantileSketch;
 use slide::slide;
 
 use super::ast::RangeOp;
@@ -96,6 +98,8 @@ pub enum PartialAggregateKind {
     Values,
     /// All values with their timestamps.
     Samples,
+    /// The counts of rounded values. Nodes that predate the cluster version `RECOVERY` reject it.
+    Sketch,
 }
 
 impl PartialAggregateKind {
@@ -144,6 +148,7 @@ pub enum PartialAggregate {
     Values(Vec<f64>),
     /// All samples, unordered.
     Samples(Vec<UnwrappedSample>),
+    Sketch(QuantileSketch),
 }
 
 impl PartialAggregate {
@@ -168,6 +173,11 @@ impl PartialAggregate {
             PartialAggregateKind::Last => Self::Last(sample),
             PartialAggregateKind::Values => Self::Values(vec![value]),
             PartialAggregateKind::Samples => Self::Samples(vec![sample]),
+            PartialAggregateKind::Sketch => {
+                let mut sketch = QuantileSketch::default();
+                sketch.add(value);
+                Self::Sketch(sketch)
+            }
         }
     }
 
@@ -183,6 +193,7 @@ impl PartialAggregate {
             Self::Last(_) => PartialAggregateKind::Last,
             Self::Values(_) => PartialAggregateKind::Values,
             Self::Samples(_) => PartialAggregateKind::Samples,
+            Self::Sketch(_) => PartialAggregateKind::Sketch,
         }
     }
 
@@ -206,6 +217,9 @@ impl PartialAggregate {
                 return growth(held, Vec::capacity, |held| held.push(sample.value)) * size_of::<f64>();
             }
             Self::Samples(held) => return growth(held, Vec::capacity, |held| held.push(sample)) * COUNTER_SPAN_BYTES,
+            Self::Sketch(sketch) => {
+                return growth(sketch, QuantileSketch::heap_bytes, |sketch| sketch.add(sample.value));
+            }
         }
         0
     }
@@ -229,6 +243,11 @@ impl PartialAggregate {
             Self::Least(least) => *least = values.iter().copied().fold(*least, min_ignoring_nan),
             Self::Most(most) => *most = values.iter().copied().fold(*most, max_ignoring_nan),
             Self::Values(held) => return growth(held, Vec::capacity, |held| held.extend(values)) * size_of::<f64>(),
+            Self::Sketch(sketch) => {
+                return growth(sketch, QuantileSketch::heap_bytes, |sketch| {
+                    values.iter().for_each(|value| sketch.add(*value))
+                });
+            }
             Self::First(_) | Self::Last(_) | Self::Samples(_) => unreachable!("the samples have no positions"),
         }
         0
@@ -252,6 +271,7 @@ impl PartialAggregate {
             (Self::Last(held), Self::Last(other)) => *held = later(*held, *other),
             (Self::Values(held), Self::Values(other)) => held.extend(other),
             (Self::Samples(held), Self::Samples(other)) => held.extend(other),
+            (Self::Sketch(sketch), Self::Sketch(other)) => sketch.merge(other),
             (
                 Self::Presence
                 | Self::Sum(..)
@@ -261,7 +281,8 @@ impl PartialAggregate {
                 | Self::First(_)
                 | Self::Last(_)
                 | Self::Values(_)
-                | Self::Samples(_),
+                | Self::Samples(_)
+                | Self::Sketch(_),
                 other,
             ) => unreachable!("all aggregates of a request have the same kind, but found {:?}", other.kind()),
         }
@@ -283,6 +304,7 @@ impl PartialAggregate {
                 Self::Moments(moments) => moments.heap_bytes(),
                 Self::Values(values) => values.capacity() * size_of::<f64>(),
                 Self::Samples(samples) => samples.capacity() * COUNTER_SPAN_BYTES,
+                Self::Sketch(sketch) => sketch.heap_bytes(),
                 Self::Presence | Self::Least(_) | Self::Most(_) | Self::First(_) | Self::Last(_) => 0,
             }
     }
@@ -298,7 +320,24 @@ impl PartialAggregate {
             | Self::Least(_)
             | Self::Most(_)
             | Self::First(_)
-            | Self::Last(_) => 0,
+            | Self::Last(_)
+            | Self::Sketch(_) => 0,
+        }
+    }
+
+    /// Returns the result of `op`, which for a rate is still a sum.
+    pub(crate) fn value(&self, op: RangeOp) -> f64 {
+        match self {
+            Self::Presence => 1.0,
+            Self::Sum(count, sum) if op == RangeOp::AvgOverTime => sum.value() / *count as f64,
+            Self::Sum(_, sum) => sum.value(),
+            Self::Moments(moments) if op == RangeOp::StddevOverTime => moments.variance().sqrt(),
+            Self::Moments(moments) => moments.variance(),
+            Self::Least(value) | Self::Most(value) => *value,
+            Self::First(sample) | Self::Last(sample) => sample.value,
+            Self::Values(_) | Self::Samples(_) | Self::Sketch(_) => {
+                unreachable!("quantiles and counters are evaluated separately")
+            }
         }
     }
 }
@@ -335,14 +374,14 @@ pub struct RangeEvaluator {
 }
 
 impl RangeEvaluator {
-    fn seconds(&self) -> f64 {
-        self.window as f64 / 1e9
+    /// Divides a window's sum by its length, if the result is a rate.
+    pub(crate) fn of_sum(&self, sum: f64) -> f64 {
+        if self.op.is_rate() { sum / (self.window as f64 / 1e9) } else { sum }
     }
 
     /// Converts the record or byte count at each evaluation step into the series value, dividing by the window length for rates.
     pub fn evaluate_counts(&self, counts: Vec<(u32, u64)>) -> Vec<(u32, f64)> {
-        let value = |count: u64| if self.op.is_rate() { count as f64 / self.seconds() } else { count as f64 };
-        counts.into_iter().map(|(point, count)| (point, value(count))).collect()
+        counts.into_iter().map(|(point, count)| (point, self.of_sum(count as f64))).collect()
     }
 
     /// Evaluates `absent_over_time`: returns the value 1 for every evaluation step that is not in `present`.
@@ -357,6 +396,9 @@ impl RangeEvaluator {
     pub fn evaluate_folds(&self, folds: SeriesAggregates) -> Vec<(u32, f64)> {
         let count = self.points.count;
         match self.op {
+            RangeOp::QuantileOverTime if matches!(folds.values().next(), Some(PartialAggregate::Sketch(_))) => {
+                sketch::quantile(self.parameter.unwrap_or(f64::NAN), &folds)
+            }
             RangeOp::QuantileOverTime => quantile(self.parameter.unwrap_or(f64::NAN), folds, count),
             RangeOp::RateCounter => self.rate_counter(folds),
             RangeOp::CountOverTime
@@ -374,38 +416,10 @@ impl RangeEvaluator {
             | RangeOp::AbsentOverTime => {
                 let mut values = Vec::new();
                 let join = |left: &mut PartialAggregate, right: &PartialAggregate| left.merge(right);
-                slide(folds.into_iter().collect(), count, join, |point, fold| values.push((point, self.value(fold))));
+                slide(folds.into_iter().collect(), count, join, |point, fold| {
+                    values.push((point, self.of_sum(fold.value(self.op))))
+                });
                 values
-            }
-        }
-    }
-
-    fn value(&self, fold: &PartialAggregate) -> f64 {
-        match fold {
-            PartialAggregate::Presence => 1.0,
-            PartialAggregate::Sum(count, sum) => match self.op {
-                RangeOp::Rate => sum.value() / self.seconds(),
-                RangeOp::AvgOverTime => sum.value() / *count as f64,
-                RangeOp::CountOverTime
-                | RangeOp::RateCounter
-                | RangeOp::BytesOverTime
-                | RangeOp::BytesRate
-                | RangeOp::SumOverTime
-                | RangeOp::MinOverTime
-                | RangeOp::MaxOverTime
-                | RangeOp::FirstOverTime
-                | RangeOp::LastOverTime
-                | RangeOp::StddevOverTime
-                | RangeOp::StdvarOverTime
-                | RangeOp::QuantileOverTime
-                | RangeOp::AbsentOverTime => sum.value(),
-            },
-            PartialAggregate::Moments(moments) if self.op == RangeOp::StddevOverTime => moments.variance().sqrt(),
-            PartialAggregate::Moments(moments) => moments.variance(),
-            PartialAggregate::Least(value) | PartialAggregate::Most(value) => *value,
-            PartialAggregate::First(sample) | PartialAggregate::Last(sample) => sample.value,
-            PartialAggregate::Values(_) | PartialAggregate::Samples(_) => {
-                unreachable!("quantiles and counters are evaluated separately")
             }
         }
     }
@@ -420,7 +434,8 @@ impl RangeEvaluator {
             | PartialAggregate::Most(_)
             | PartialAggregate::First(_)
             | PartialAggregate::Last(_)
-            | PartialAggregate::Values(_) => Vec::new(),
+            | PartialAggregate::Values(_)
+            | PartialAggregate::Sketch(_) => Vec::new(),
         };
         let mut samples: Vec<(PointRange, UnwrappedSample)> = folds.into_iter().flat_map(samples).collect();
         samples.sort_by_key(|(_, sample)| sample.key());

@@ -131,16 +131,16 @@ impl QueryResult {
         self.clone().into_writer(encoding, timings).finish()
     }
 
-    fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self) -> Vec<String> {
         let missing = self.missing.iter().map(|(shard, why)| format!("partial result: {shard} is missing: {why}"));
-        self.notice.iter().cloned().chain(missing).collect()
+        self.notices.iter().cloned().chain(missing).collect()
     }
 
     fn add_warnings(&self, body: &mut Value) {
         if !self.missing.is_empty() {
             body["partial"] = true.into();
         }
-        if !self.missing.is_empty() || self.notice.is_some() {
+        if !self.missing.is_empty() || !self.notices.is_empty() {
             body["warnings"] = self.warnings().into();
         }
     }
@@ -171,7 +171,7 @@ impl QueryResult {
 
     /// Returns the JSON that follows the `data` value.
     fn trailer(&self) -> String {
-        if self.missing.is_empty() && self.notice.is_none() {
+        if self.missing.is_empty() && self.notices.is_empty() {
             return ",\"status\":\"success\"}".to_owned();
         }
         let partial = if self.missing.is_empty() { "" } else { ",\"partial\":true" };
@@ -269,7 +269,15 @@ mod tests {
         let mut all =
             ScanStats { records: 3, bytes: 80, chunks: 1, blocks_matched: 5, compressed: 9, ..ScanStats::default() };
         all.add(&seen);
-        QueryResult { data, stats: all, parts: 2, missing: Vec::new(), notice: None, explanation: None, next: None }
+        QueryResult {
+            data,
+            stats: all,
+            parts: 2,
+            missing: Vec::new(),
+            notices: Vec::new(),
+            explanation: None,
+            next: None,
+        }
     }
 
     #[test]

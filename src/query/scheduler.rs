@@ -45,7 +45,7 @@ pub struct SchedulerLimits {
 impl SchedulerLimits {
     /// Returns the per-query memory limit.
     pub fn query_bytes_max(&self) -> u64 {
-        (QUERY_BYTES_MAX as u64).min(self.bytes / 4 * 3)
+        (QUERY_BYTES_MAX as u64).min(self.bytes / 4 * 3).max(self.bytes / 2)
     }
 }
 
@@ -166,12 +166,23 @@ pub struct QueryScheduler {
     pending: usize,
     last_id: u64,
     slices_granted: u64,
+    reserve_slices: u64,
 }
 
 impl QueryScheduler {
     pub fn new(limits: SchedulerLimits) -> Self {
         let (queries, active) = (BTreeMap::new(), BTreeMap::new());
-        Self { limits, queries, active, reserve_holder: None, held: 0, pending: 0, last_id: 0, slices_granted: 0 }
+        Self {
+            limits,
+            queries,
+            active,
+            reserve_holder: None,
+            held: 0,
+            pending: 0,
+            last_id: 0,
+            slices_granted: 0,
+            reserve_slices: 0,
+        }
     }
 
     /// Changes the number of client queries that may run. Running queries are not interrupted.
@@ -316,6 +327,11 @@ impl QueryScheduler {
         self.queries.get(&query).is_some_and(|state| !self.has_memory(self.share(), query, state))
     }
 
+    /// Counts the time slices of the queries that have used the reserve. While it grows, a wait for memory is no deadlock.
+    pub fn reserve_slices(&self) -> u64 {
+        self.reserve_slices
+    }
+
     /// Returns true if the query may take more memory. `share` is the number of bytes that one query may currently hold in the shared pool.
     fn has_memory(&self, share: u64, query: QueryId, state: &ScheduledQueryState) -> bool {
         let is_large = self.reserve_holder == Some(query);
@@ -371,6 +387,7 @@ impl QueryScheduler {
             return Some((ticket, None));
         }
         self.slices_granted += 1;
+        self.reserve_slices += u64::from(self.reserve_holder == Some(number));
         state.active += 1;
         self.active.insert(ticket, number);
         Some((ticket, Some(state.cpu_micros.max(FIRST_CLASS_MICROS))))

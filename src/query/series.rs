@@ -8,6 +8,8 @@ use millpond_base::label::Labels;
 use millpond_block::intern_table::InternTable;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::ast::LabelGrouping;
+
 const TERMINATOR: u8 = 0xff;
 /// A conservative estimate of the bytes that a [`SeriesIndex`] needs per series, excluding its key.
 const INDEX_BYTES: usize = 48;
@@ -36,6 +38,17 @@ pub fn pairs_of(key: &[u8]) -> impl Iterator<Item = (&str, &str)> {
     let text = |text| std::str::from_utf8(text).expect("a key is made of strings");
     let mut texts = key.split(|byte| *byte == TERMINATOR).map(text);
     std::iter::from_fn(move || texts.next().zip(texts.next()))
+}
+
+/// Returns the key of a series' group, which it writes to `buffer`.
+pub fn group_key<'b>(grouping: &LabelGrouping, key: &[u8], buffer: &'b mut Vec<u8>) -> &'b [u8] {
+    buffer.clear();
+    if !grouping.is_single() {
+        pairs_of(key)
+            .filter(|(name, _)| grouping.keeps(name))
+            .for_each(|(name, value)| push_label(buffer, name, value));
+    }
+    buffer
 }
 
 /// A list of series keys.
@@ -157,6 +170,12 @@ impl<T: Default> SeriesIndex<T> {
     /// Returns the keys and the values, in the same order.
     pub fn into_parts(self) -> (SeriesKeys, Vec<T>) {
         (self.keys, self.values)
+    }
+
+    /// Passes each key and its value to `each`.
+    pub fn try_drain<E>(self, mut each: impl FnMut(&[u8], T) -> Result<(), E>) -> Result<(), E> {
+        let (keys, values) = self.into_parts();
+        values.into_iter().enumerate().try_for_each(|(series, value)| each(keys.get(series), value))
     }
 
     /// Returns the labels and value of each series, sorted by labels.

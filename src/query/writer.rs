@@ -399,7 +399,7 @@ mod tests {
             stats: ScanStats::default(),
             parts: 1,
             missing,
-            notice: None,
+            notices: Vec::new(),
             explanation: None,
             next: None,
         }

@@ -51,6 +51,7 @@ impl RuleQuery {
                 Ok(Self::Match { logs, by: spec.by.clone().unwrap_or_else(|| vec![SERVICE_LABEL.to_owned()]) })
             }
             LogQlExpr::Metric(expr) => {
+                expr.check_ranges(limits::QUERY_RANGES_MAX).map_err(|error| error.to_string())?;
                 Query::instant(&spec.query, 0).map_err(|error| error.to_string())?;
                 Ok(Self::Metric(expr))
             }

@@ -49,7 +49,7 @@ impl RecordCounter {
         let reader = &self.reader.clone().with_options(options);
         let count = |logs| async move {
             let ((points, window), grouping) = (ALL_TIME, Some(LabelGrouping::By(Vec::new())));
-            let query = CountQuery { logs, bytes: false, window, points, grouping };
+            let query = CountQuery { logs, bytes: false, window, points, grouping, partition: None };
             let request =
                 Arc::new(scope.request(ShardOperation::Counts(query), self.reader.readers.skipped_by_consumers(scope)));
             let PartialData::Counts(table) = reader.read(shard, &request, deadline).await?.partial.found else {

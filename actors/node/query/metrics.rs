@@ -26,6 +26,7 @@ pub struct QueryMetrics {
     pub(super) frame_cache_misses: Counter,
     result_cache_hits: Counter,
     result_cache_misses: Counter,
+    pub(super) extra_passes: Counter,
     ranges: Counter,
     range_retries: CounterFamily<1>,
 }
@@ -45,6 +46,8 @@ impl MetricSet for QueryMetrics {
             frame_cache_misses: metrics.add("frame_cache_misses", "Frames that queries had to read and decompress"),
             result_cache_hits: metrics.add("result_cache_hits", "Segments whose results were in the result cache"),
             result_cache_misses: metrics.add("result_cache_misses", "Segments whose results were not in the cache"),
+            extra_passes: metrics
+                .add("query_extra_passes", "Times that a query read the shards again, to fit in memory"),
             ranges: metrics.add("query_ranges", "Ranges of split queries that this node has scanned"),
             range_retries: metrics.add("query_range_retries", "Ranges that were sent to another replica, by reason"),
         }

@@ -29,6 +29,7 @@ mod tails;
 mod tests;
 mod time_slices;
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -41,6 +42,7 @@ use millpond_core::query::merge::ResultData;
 use millpond_core::query::partial::PartialResult;
 use millpond_core::query::plan::{OffsetQuery, Query, ShardOperation, ShardRequest};
 use millpond_core::query::responses::LabelEncoding;
+use millpond_core::query::scheduler::QueryOrigin;
 use millpond_core::query::search::page::PageRequest;
 use millpond_core::query::writer::ResponseWriter;
 use millpond_core::retention::HiddenRecordsFilter;
@@ -55,7 +57,7 @@ use crate::context::NodeContext;
 use crate::runtime::supervision::{ActorAddress, ChildSpec, RestartPolicy, SupervisorActor, SupervisorMessage};
 use querier::{GatheredResults, Querier, QuerierMessage, QueryJob};
 use quota::{TenantConcurrencyLimiter, TenantPermit};
-use reader::{ShardQueryResult, ShardReaderFactory};
+use reader::{ShardQueryResult, ShardReaderFactory, run_in_slice};
 use running::{QueryProgress, RunningQueries};
 use stale::StaleRead;
 
@@ -69,6 +71,7 @@ pub struct QueryRequest {
     pub scope: QueryScope,
     /// Whether an unavailable shard produces a warning instead of an error.
     pub partial: bool,
+    pub excess_series: ExcessSeries,
     /// Present if only this node's replicas are read.
     pub stale: Option<Arc<StaleRead>>,
     /// How metadata is encoded in the response.
@@ -82,11 +85,31 @@ pub struct QueryRequest {
     pub progress: QueryProgress,
 }
 
+/// What happens to a result with more series than `limits.query_series_max`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExcessSeries {
+    Refuse,
+    /// The largest are returned, with a warning.
+    Drop,
+    Keep,
+}
+
 impl QueryRequest {
     /// Returns a request that needs every shard, for [`QueryAdmission::evaluate`].
     pub fn complete(query: Query, scope: QueryScope) -> Self {
         let (encoding, progress) = (LabelEncoding::Folded, QueryProgress::default());
-        Self { query, scope, partial: false, stale: None, encoding, explain: false, cache: true, page: None, progress }
+        Self {
+            query,
+            scope,
+            partial: false,
+            excess_series: ExcessSeries::Refuse,
+            stale: None,
+            encoding,
+            explain: false,
+            cache: true,
+            page: None,
+            progress,
+        }
     }
 }
 
@@ -217,7 +240,7 @@ impl QueryAdmission {
     /// # Errors
     /// Fails immediately with `QueryError::Busy` if too many queries are queued.
     pub async fn query(&self, request: QueryRequest) -> Result<QueryReply, QueryError> {
-        self.gather(request, |gathered| gathered.into_reply(self.context())).await
+        self.gather(request, GatheredResults::into_reply).await
     }
 
     /// Like [`Self::query`], but passes the result to `read` instead of encoding it. `read` runs on the query's CPU time and memory.
@@ -226,7 +249,12 @@ impl QueryAdmission {
         request: QueryRequest,
         read: impl FnOnce(ResultData) -> T + Send + 'static,
     ) -> Result<T, QueryError> {
-        self.gather(request, |gathered| gathered.into_value(self.context(), read)).await
+        self.gather(request, |gathered, _| gathered.into_value(|result| read(result.data))).await
+    }
+
+    /// Makes a response count as query memory until it is sent.
+    fn tracked(&self, body: Vec<u8>) -> bytes::Bytes {
+        time_slices::track_buffer(body, &self.readers.scheduler().open(QueryOrigin::Tail))
     }
 
     /// Counts a query against the limit of its tenants.
@@ -235,13 +263,14 @@ impl QueryAdmission {
         self.quota.try_acquire(scope.tenant.as_ref(), max, usize::MAX).ok_or(QueryError::TooManyQueries { max })
     }
 
-    async fn gather<T, F: Future<Output = Result<T, QueryError>>>(
+    /// Runs the passes of a query, and then `finish` on a worker thread.
+    async fn gather<T: Send + 'static>(
         &self,
         request: QueryRequest,
-        finish: impl FnOnce(GatheredResults) -> F,
+        mut finish: impl FnOnce(GatheredResults, Instant) -> Result<T, QueryError> + Send + 'static,
     ) -> Result<T, QueryError> {
         let received_at = Instant::now();
-        let deadline = received_at + limits::QUERY_DEADLINE;
+        let deadline = received_at + self.context().config().node.limits.query_timeout.0;
         let _permit = self.query_permit(&request.scope)?;
         let cost = self.readers.scheduler().open_client()?;
         request.progress.set_range(request.query.time_range());
@@ -254,19 +283,41 @@ impl QueryAdmission {
             .await?;
             cost.wait_until_runnable().await?;
             request.progress.set_state(QueryState::Running);
-            let queued = received_at.elapsed();
-            let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
-            let querier_index = usize::try_from(ticket).unwrap_or(0) % self.queriers.len();
-            let (reply, gathered) = oneshot();
-            let (request, reply) = (Box::new(request), reply.into());
-            let ask = QueryJob { request, deadline, queued, cost: cost.clone(), reply };
-            self.queriers[querier_index]
-                .cast(QuerierMessage::Run { ticket, ask })
-                .map_err(|_| QueryError::Cancelled)?;
-            let _cancel = CancelQueryOnDrop { querier: self.queriers[querier_index].clone(), ticket };
-            finish(gathered.await.unwrap_or(Err(QueryError::Cancelled))?).await
+            let mut results = Box::new(GatheredResults::new(&self.readers, request, &cost, received_at.elapsed()));
+            loop {
+                let mut read = self.run_pass(results, deadline).await?;
+                let end = move |_: &_, began| match read.end_pass() {
+                    Ok(true) => ControlFlow::Continue((read, finish)),
+                    last => ControlFlow::Break(last.and_then(|_| finish(*read, began))),
+                };
+                match run_in_slice(self.context(), cost.acquire_slice(false).await?, end)
+                    .await
+                    .ok_or(QueryError::Cancelled)?
+                    .0
+                {
+                    ControlFlow::Continue(next) => (results, finish) = next,
+                    ControlFlow::Break(outcome) => {
+                        cost.mark_finished();
+                        return outcome;
+                    }
+                }
+                self.context().metrics.of::<metrics::QueryMetrics>().extra_passes.inc();
+            }
         };
         timeout_at(deadline, answered).await.unwrap_or(Err(QueryError::Deadline))
+    }
+
+    async fn run_pass(
+        &self,
+        results: Box<GatheredResults>,
+        deadline: Instant,
+    ) -> Result<Box<GatheredResults>, QueryError> {
+        let (ticket, (reply, gathered)) = (self.tickets.fetch_add(1, Ordering::Relaxed), oneshot());
+        let querier = self.queriers[usize::try_from(ticket).unwrap_or(0) % self.queriers.len()].clone();
+        let ask = QueryJob { results, deadline, reply: reply.into() };
+        querier.cast(QuerierMessage::Run { ticket, ask }).map_err(|_| QueryError::Cancelled)?;
+        let _cancel = CancelQueryOnDrop { querier, ticket };
+        gathered.await.unwrap_or(Err(QueryError::Cancelled))
     }
 
     /// Reads records from one shard by offset. Records hidden by a retention rule are included, so that retention leaves no gaps. Dropping

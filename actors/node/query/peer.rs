@@ -239,7 +239,7 @@ fn downgrade_error(refusal: ShardReadFailure, shard: ShardId) -> ShardReadFailur
 
 async fn read(reader: &ShardReader, asked: &PeerReadRequest) -> Result<Bytes, ShardReadFailure> {
     let request = Arc::new(ShardRequest::decode(&asked.request).map_err(failed)?);
-    let timeout = Duration::from_millis(asked.patience).min(limits::QUERY_DEADLINE);
+    let timeout = Duration::from_millis(asked.patience).min(limits::QUERY_DEADLINE_MAX);
     let reading = async {
         match asked.source {
             PeerReadConsistency::Leader { past } => reader.read_as_leader(asked.shard, &request, past).await,

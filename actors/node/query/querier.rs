@@ -1,6 +1,6 @@
 //! The `querier-K` actor, which scatters a query over the shards and gathers their partial results.
 //!
-//! Its supervisor is `query`. It receives queries from listeners, and spawns one task for each read of a shard or range that the query's
+//! Its supervisor is `query`. It receives each pass of a query from a listener, and spawns one task for each read of a shard or range that the query's
 //! [`ReadSchedule`] starts. If a partial result was truncated, it requests the rest. If a shard is unavailable, the query fails with an
 //! error naming the shard, or continues without it if the caller allows partial results. The listener encodes the final response on a
 //! worker thread. A restart drops running queries, and their clients get a 503.
@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_core::id::{NodeId, ShardId};
+use millpond_core::id::{ClusterVersion, NodeId, ShardId};
 use millpond_core::query::QueryError;
-use millpond_core::query::merge::{ResultData, ResultMerger};
+use millpond_core::query::merge::{MergeLimits, QueryResult, ResultMerger};
 use millpond_core::query::partial::ScanStats;
 use millpond_core::query::plan::{Query, ShardRequest};
 use millpond_core::query::responses::QueryTimings;
@@ -23,11 +23,10 @@ use tokio::time::Instant;
 
 use super::metrics::QueryMetrics;
 use super::read_planner::ReadPlanner;
-use super::reader::{ShardQueryResult, ShardReader, ShardReaderFactory, micros, run_in_slice};
+use super::reader::{ShardQueryResult, ShardReader, ShardReaderFactory, micros};
 use super::stale::StaleRead;
 use super::time_slices::{QueryHandle, QueryMemory};
-use super::{QueryReply, QueryRequest};
-use crate::context::NodeContext;
+use super::{ExcessSeries, QueryReply, QueryRequest};
 use crate::runtime::supervision::{AbortOnDrop, Actor, ActorError, SelfRef};
 
 pub(super) enum QuerierMessage {
@@ -47,21 +46,19 @@ pub(super) enum QuerierMessage {
     Expired { ticket: u64 },
 }
 
-/// A query submitted to a querier.
+/// A pass of a query, submitted to a querier.
 pub(super) struct QueryJob {
-    pub(super) request: Box<QueryRequest>,
+    pub(super) results: Box<GatheredResults>,
     pub(super) deadline: Instant,
-    /// The time spent waiting for admission.
-    pub(super) queued: Duration,
-    /// The handle through which the query gets CPU time and reserves memory.
-    pub(super) cost: QueryHandle,
-    pub(super) reply: RpcReplyPort<Result<GatheredResults, QueryError>>,
+    pub(super) reply: RpcReplyPort<Result<Box<GatheredResults>, QueryError>>,
 }
 
 /// The partial results gathered for a query.
 pub(super) struct GatheredResults {
-    request: Box<QueryRequest>,
+    request: QueryRequest,
     gather: ResultMerger,
+    /// Whether the last pass fitted in memory.
+    outcome: Result<(), QueryError>,
     held: QueryMemory,
     queued: Duration,
     since: Instant,
@@ -78,7 +75,7 @@ pub(super) struct Querier {
 /// A query in progress.
 struct RunningQuery {
     reader: ShardReader,
-    results: GatheredResults,
+    results: Box<GatheredResults>,
     deadline: Instant,
     timer: AbortOnDrop,
     planner: ReadPlanner,
@@ -86,7 +83,7 @@ struct RunningQuery {
     reads: BTreeMap<ReadId, AbortOnDrop>,
     /// The timer for the next `Tick`.
     tick: Option<AbortOnDrop>,
-    reply: RpcReplyPort<Result<GatheredResults, QueryError>>,
+    reply: RpcReplyPort<Result<Box<GatheredResults>, QueryError>>,
 }
 
 impl Actor for Querier {
@@ -113,30 +110,18 @@ impl Actor for Querier {
 
 impl Querier {
     fn start(&mut self, ticket: u64, ask: QueryJob) {
-        let QueryJob { request: question, deadline, queued, cost, reply } = ask;
-        let mut gather = self.readers.gather(question.query.clone(), &question.scope).with_explain(question.explain);
-        if let Some(page) = &question.page {
-            gather = gather.paged(page.after);
-        }
+        let QueryJob { results, deadline, reply } = ask;
+        let cost = results.held.handle().clone();
         let context = self.readers.context();
         let limits = ScheduleLimits {
             ranges_per_node: self.readers.workers(),
             bytes: cost.memory_limit(),
             slow_after: context.env.knobs.split.slow_after,
         };
-        let schedule = ReadSchedule::new(context.state.shards().count(), gather.requests(), limits);
-        let planner = ReadPlanner::new(context, self.readers.workers(), question.cache);
-        let since = Instant::now();
-        let expired = self.myself.cast_after(deadline - since, QuerierMessage::Expired { ticket });
+        let schedule = ReadSchedule::new(context.state.shards().count(), results.gather.requests(), limits);
+        let planner = ReadPlanner::new(context, self.readers.workers(), results.request.cache);
+        let expired = self.myself.cast_after(deadline - Instant::now(), QuerierMessage::Expired { ticket });
         let timer = AbortOnDrop(expired);
-        let results = GatheredResults {
-            request: question,
-            gather,
-            held: cost.reserve(0),
-            queued,
-            since,
-            gather_time: Duration::ZERO,
-        };
         let (reader, reads) = (self.readers.reader(cost), BTreeMap::new());
         let running = RunningQuery { reader, results, deadline, timer, planner, schedule, reads, tick: None, reply };
         self.queries.insert(ticket, running);
@@ -196,6 +181,10 @@ impl Querier {
         };
         match handled {
             Ok(()) => self.advance(ticket),
+            Err(error) if error.is_too_large() => {
+                running.results.outcome = Err(error);
+                self.finish(ticket);
+            }
             Err(error) => self.fail(ticket, error),
         }
     }
@@ -245,10 +234,10 @@ async fn run_read(
 
 impl RunningQuery {
     /// Merges the result of a read, and schedules the reads that it calls for.
-    fn add_result(&mut self, id: ReadId, mut part: ShardQueryResult) -> Result<(), QueryError> {
+    fn add_result(&mut self, id: ReadId, part: ShardQueryResult) -> Result<(), QueryError> {
         let now = self.results.since.elapsed();
         let Some(read) = self.schedule.succeeded(id, now, part.held.bytes()) else { return Ok(()) };
-        let ranges = std::mem::take(&mut part.partial.outcome.ranges);
+        let ranges = part.partial.outcome.ranges.clone();
         let (shard, hits) = (read.shard, part.partial.outcome.cache.hits);
         if !ranges.is_empty() {
             tracing::debug!(name: "read_split", %shard, ranges = ranges.len(), "the leader split a read");
@@ -275,6 +264,38 @@ impl RunningQuery {
 }
 
 impl GatheredResults {
+    /// `queued` is the time spent waiting for admission.
+    pub(super) fn new(
+        readers: &ShardReaderFactory,
+        request: QueryRequest,
+        cost: &QueryHandle,
+        queued: Duration,
+    ) -> Self {
+        let context = readers.context();
+        let limits = MergeLimits {
+            bytes: cost.memory_limit(),
+            series: match request.excess_series {
+                ExcessSeries::Refuse | ExcessSeries::Drop => context.config().node.limits.query_series_max as usize,
+                ExcessSeries::Keep => usize::MAX,
+            },
+            may_truncate: request.excess_series == ExcessSeries::Drop,
+            may_partition: context.state.cluster().version() >= ClusterVersion::RECOVERY,
+        };
+        let mut gather = readers.gather(request.query.clone(), &request.scope, limits).with_explain(request.explain);
+        if let Some(page) = &request.page {
+            gather = gather.paged(page.after);
+        }
+        Self {
+            request,
+            gather,
+            outcome: Ok(()),
+            held: cost.reserve(0),
+            queued,
+            since: Instant::now(),
+            gather_time: Duration::ZERO,
+        }
+    }
+
     /// Adds a partial result. Returns the follow-up request for the same shard, if any.
     fn add(
         &mut self,
@@ -299,48 +320,38 @@ impl GatheredResults {
         Ok(())
     }
 
-    /// Merges the result and passes it to `read`, on a worker thread.
-    pub(super) async fn into_value<T: Send + 'static>(
-        self,
-        context: &NodeContext,
-        read: impl FnOnce(ResultData) -> T + Send + 'static,
-    ) -> Result<T, QueryError> {
-        let Self { gather, held, .. } = self;
-        let slice = held.handle().acquire_slice(false).await?;
-        let finish = move |_: &_, _| gather.finish().map(|result| read(result.data));
-        let (value, ..) = run_in_slice(context, slice, finish).await.ok_or(QueryError::Cancelled)?;
-        held.handle().mark_finished();
-        value
+    /// Returns true if the query needs another pass. Blocking.
+    pub(super) fn end_pass(&mut self) -> Result<bool, QueryError> {
+        let has_more = self.gather.end_pass(std::mem::replace(&mut self.outcome, Ok(())))?;
+        self.held.resize(self.gather.bytes());
+        Ok(has_more)
     }
 
-    /// Merges and encodes the response on a worker thread.
-    ///
-    /// # Errors
-    /// Same as [`ResultMerger::finish`], or `QueryError::Cancelled` if the worker panicked.
-    pub(super) async fn into_reply(self, context: &NodeContext) -> Result<QueryReply, QueryError> {
-        let Self { request, gather, mut held, queued, since, gather_time } = self;
-        let cost = held.handle().clone();
-        let slice = cost.acquire_slice(false).await?;
-        let finish = move |_: &_, began: Instant| {
-            let mut answer = gather.finish()?;
-            answer.notice = request.stale.as_ref().map(|stale| stale.notice.clone());
-            if request.scope.is_restricted() {
-                // Scan statistics and the number of ranges would leak information about streams that the caller may not read.
-                (answer.stats, answer.parts) = (ScanStats::default(), 0);
-            }
-            let took = QueryTimings { queued, execution: since.elapsed(), gather: gather_time, merge: began.elapsed() };
-            let (written, page) = if let (Some(page), Query::Logs(query)) = (request.page, &request.query) {
-                let (written, summary) = answer.into_page_writer(&query.logs, page, took);
-                (written, Some(summary))
-            } else {
-                (answer.into_writer(request.encoding, took), None)
-            };
-            held.resize(written.bytes());
-            held.handle().check_memory_limit()?;
-            Ok(QueryReply { page, ..QueryReply::new(written, held) })
+    /// Merges the result and passes it to `read`. Blocking.
+    pub(super) fn into_value<T>(self, read: impl FnOnce(QueryResult) -> T) -> Result<T, QueryError> {
+        let mut result = self.gather.finish()?;
+        result.notices.extend(self.request.stale.map(|stale| stale.notice.clone()));
+        Ok(read(result))
+    }
+
+    /// Merges and encodes the response, in a time slice that `began` then. Blocking.
+    pub(super) fn into_reply(self, began: Instant) -> Result<QueryReply, QueryError> {
+        let Self { request, gather, mut held, queued, since, gather_time, .. } = self;
+        let mut answer = gather.finish()?;
+        answer.notices.extend(request.stale.as_ref().map(|stale| stale.notice.clone()));
+        if request.scope.is_restricted() {
+            // Scan statistics and the number of ranges would leak information about streams that the caller may not read.
+            (answer.stats, answer.parts) = (ScanStats::default(), 0);
+        }
+        let took = QueryTimings { queued, execution: since.elapsed(), gather: gather_time, merge: began.elapsed() };
+        let (written, page) = if let (Some(page), Query::Logs(query)) = (request.page, &request.query) {
+            let (written, summary) = answer.into_page_writer(&query.logs, page, took);
+            (written, Some(summary))
+        } else {
+            (answer.into_writer(request.encoding, took), None)
         };
-        let (reply, ..) = run_in_slice(context, slice, finish).await.ok_or(QueryError::Cancelled)?;
-        cost.mark_finished();
-        reply
+        held.resize(written.bytes());
+        held.handle().check_memory_limit()?;
+        Ok(QueryReply { page, ..QueryReply::new(written, held) })
     }
 }

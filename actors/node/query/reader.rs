@@ -16,7 +16,7 @@ use millpond_core::health::ClusterHealth;
 use millpond_core::id::{Offset, RaftIndex, ShardId};
 use millpond_core::limits;
 use millpond_core::query::deletion::DeletionSet;
-use millpond_core::query::merge::ResultMerger;
+use millpond_core::query::merge::{MergeLimits, ResultMerger};
 use millpond_core::query::partial::{PartialResult, ShardReadInfo, StorageOutcome};
 use millpond_core::query::plan::{Query, ShardOperation, ShardRequest};
 use millpond_core::query::result_cache::ResultStore;
@@ -192,8 +192,8 @@ impl ShardReaderFactory {
     }
 
     /// Creates the merger for a query's partial results.
-    pub(super) fn gather(&self, query: Query, scope: &QueryScope) -> ResultMerger {
-        ResultMerger::new(query, scope.tenant.as_deref())
+    pub(super) fn gather(&self, query: Query, scope: &QueryScope, limits: MergeLimits) -> ResultMerger {
+        ResultMerger::with_limits(query, scope.tenant.as_deref(), limits)
             .with_hidden(self.hidden(scope))
             .with_tenant_label(scope.tenant_label)
     }
@@ -377,7 +377,15 @@ impl ShardReader {
         let frames = (!by_offset).then(|| self.readers.frames.for_query(QueryId(self.cost.id())));
         let results = self.readers.results.clone().filter(|_| self.options.cache);
         let (extent, result_bytes) = (self.options.extent.clone(), self.result_bytes);
-        let options = ScanOptions { frames, results, extent, deleted, node: stats.node, result_bytes };
+        let options = ScanOptions {
+            frames,
+            results,
+            extent,
+            deleted,
+            node: stats.node,
+            result_bytes,
+            memory_bytes: self.cost.memory_limit(),
+        };
         let begin =
             move || Ok(RunningScan { scan: ShardScan::with_options(&request, &view, options)?, held, paused: false });
         let mut next: Box<dyn FnOnce() -> Result<RunningScan, QueryError> + Send> = Box::new(begin);

@@ -14,7 +14,7 @@ use millpond_core::id::ShardId;
 use millpond_core::limits;
 use millpond_core::query::QueryError;
 use millpond_core::query::ast::LogExpr;
-use millpond_core::query::merge::{ResultData, ResultRecord, records};
+use millpond_core::query::merge::{MergeLimits, ResultData, ResultRecord, records};
 use millpond_core::query::plan::{LogQuery, OffsetQuery, Query, SortDirection};
 use millpond_core::query::scheduler::QueryOrigin;
 use tokio::sync::mpsc;
@@ -179,7 +179,7 @@ async fn history(
         direction: SortDirection::Backward,
         after: None,
     };
-    let mut gather = readers.gather(Query::Logs(query), scope);
+    let mut gather = readers.gather(Query::Logs(query), scope, MergeLimits::default());
     let mut held = reader.cost().reserve(0);
     let request = Arc::new(gather.requests().remove(0));
     let mut cursors = BTreeMap::new();

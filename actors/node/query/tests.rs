@@ -179,6 +179,7 @@ impl TestNode {
         let parameters = RangeParameters { start: 0, end: 1_000, limit: Some(5_000), ..RangeParameters::default() };
         let query = Query::range(text, parameters)?;
         let question = QueryRequest {
+            excess_series: ExcessSeries::Refuse,
             query,
             scope: QueryScope::default(),
             partial,

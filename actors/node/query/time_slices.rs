@@ -234,12 +234,16 @@ impl QueryHandle {
             began: request,
         };
         loop {
+            let before = scheduler.state().core.reserve_slices();
+            let is_stuck = |core: &scheduler::QueryScheduler| {
+                core.is_blocked_on_memory(*number) && core.reserve_slices() == before
+            };
             match timeout(limits::QUERY_MEMORY_WAIT, &mut given).await {
                 Ok(stage) => {
                     time_slice.state = stage.map_err(|_| QueryError::Cancelled)?;
                     return Ok(time_slice);
                 }
-                Err(_) if scheduler.state().core.is_blocked_on_memory(*number) => {
+                Err(_) if is_stuck(&scheduler.state().core) => {
                     return Err(QueryError::NoRoom { held: self.reserved_bytes() });
                 }
                 // The query is only queued behind others, so keep waiting.

@@ -121,6 +121,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     output!("queries    {}\n", total.queries);
     let percent = 100 * total.non_empty / total.queries.max(1);
     output!("results    {} non-empty ({percent}%), {} expected to fail\n", total.non_empty, total.failed);
+    output!("in passes  {}, of which {} with sketches\n", total.in_passes, total.sketched);
     // Queries on wide records use only part of LogQL.
     if let Some((count, name)) = rarest.filter(|_| args.data != Some(DataSet::Wide)) {
         output!("rarest     {name}, {count} times\n");

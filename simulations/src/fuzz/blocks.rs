@@ -121,7 +121,7 @@ fn run_on_columns(mutator: &mut Mutator, records: &RecordReader, value: &str) ->
     let mut plan = ColumnarPlan::for_metric(&pipeline, None, grouping.as_ref());
     let mut columns = plan.run(&pipeline, records, &RowSelection::all(records.len() as u32)).ok()?;
     columns.defer_errors();
-    columns.series(grouping.as_ref(), None, &mut SeriesIndex::<()>::default()).ok()
+    columns.series(grouping.as_ref(), None, |keys| SeriesIndex::<()>::default().numbers(keys)).ok()
 }
 
 /// Runs the operations that queries use, ignoring their results.

@@ -270,7 +270,7 @@ fn check_metric_result(
     };
     match (least, most) {
         (Ok(_), Ok(most)) if same && !response.partial => {
-            let wrong = differs(possible(), generated, &most, found);
+            let wrong = differs(possible(), generated, crate::reference::Quantiles::Exact, &most, found);
             wrong.map_or(Ok(QueryResponseSummary { exact: true, ..QueryResponseSummary::default() }), Err)
         }
         (least, most) if *monotonic => {

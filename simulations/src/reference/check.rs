@@ -7,10 +7,13 @@ use anyhow::{Context as _, Result};
 use millpond_core::limits::SERIES_MAX;
 use millpond_core::query::ast::{AggregateOp, LogQlExpr, MetricExpr};
 use millpond_core::query::error::QueryError;
+use millpond_core::query::merge::MergeLimits;
 
 use super::engine::EngineShards;
 use super::generate::{self, DataSet, GeneratedQuery};
-use super::{EvaluationError, LabelMap, QueryTime, ReferenceRecord, ReferenceResult, evaluate_query};
+use super::{
+    EvaluationError, LabelMap, Quantiles, QueryTime, ReferenceRecord, ReferenceResult, evaluate_query, evaluate_with,
+};
 use crate::generator::SimRng;
 
 /// Relative and absolute tolerance for comparing floats, because equivalent formulas differ in the last digits.
@@ -26,6 +29,9 @@ pub struct EvaluatorComparisonReport {
     pub non_empty: u64,
     /// Number of queries that must fail in the engine: they failed in the reference evaluator, or have too many series.
     pub failed: u64,
+    /// Number of queries that were also answered in several passes, and how many of those sketched a quantile.
+    pub in_passes: u64,
+    pub sketched: u64,
     /// How often each LogQL construct was used.
     pub constructs: BTreeMap<String, u64>,
     pub differences: Vec<EvaluatorMismatch>,
@@ -49,6 +55,8 @@ impl AddAssign for EvaluatorComparisonReport {
         self.queries += other.queries;
         self.non_empty += other.non_empty;
         self.failed += other.failed;
+        self.in_passes += other.in_passes;
+        self.sketched += other.sketched;
         other.constructs.into_iter().for_each(|(name, count)| *self.constructs.entry(name).or_default() += count);
         self.differences.extend(other.differences);
     }
@@ -63,7 +71,9 @@ pub fn run(data: DataSet, seed: u64) -> Result<EvaluatorComparisonReport> {
     let mut report = EvaluatorComparisonReport::default();
     for (number, generated) in (0_u64..).zip(queries) {
         report.queries += 1;
-        let found = world.answer(&generated.query, generated.ask, number as usize % 3);
+        let answer = |limits| world.answer(&generated.query, generated.ask, number as usize % 3, limits);
+        let found = answer(MergeLimits::default());
+        let bytes = found.iter().flatten().map(|found| found.bytes).sum::<usize>();
         for construct in generate::used(&generated.query, generated.ask) {
             *report.constructs.entry(construct).or_default() += 1;
         }
@@ -74,10 +84,24 @@ pub fn run(data: DataSet, seed: u64) -> Result<EvaluatorComparisonReport> {
             Ok(_) => {}
             Err(_) => report.failed += 1,
         }
-        let what = match found {
-            Ok(found) => compare(&records, &generated, expected, found),
+        let mut what = match found {
+            Ok(found) => compare(&records, &generated, Quantiles::Exact, expected, found.map(|found| found.result)),
             Err(error) => Some(format!("{error:#}")),
         };
+        if what.is_none() && bytes > 0 && matches!(generated.query, LogQlExpr::Metric(_)) {
+            let within = |bytes| answer(MergeLimits { bytes, may_partition: true, ..MergeLimits::default() });
+            let found = match within(bytes >> (number % 2))? {
+                // The result itself, or a single series, may not fit.
+                Err(error) if error.is_too_large() => within(1_000 * bytes)?,
+                found => found,
+            };
+            let quantiles = found.as_ref().map_or(Quantiles::Rounded, |found| found.quantiles);
+            report.in_passes += 1;
+            report.sketched += u64::from(quantiles == Quantiles::Rounded);
+            let expected = evaluate_with(&records, &generated.query, generated.ask, quantiles);
+            let difference = compare(&records, &generated, quantiles, expected, found.map(|found| found.result));
+            what = difference.map(|what| format!("in several passes, {what}"));
+        }
         report.differences.extend(what.map(|what| {
             let GeneratedQuery { query, ask } = generated;
             EvaluatorMismatch { data, seed, number, query: query.to_string(), ask, what }
@@ -106,6 +130,7 @@ fn has_too_many_series(answer: &ReferenceResult) -> bool {
 fn compare(
     records: &[ReferenceRecord],
     generated: &GeneratedQuery,
+    quantiles: Quantiles,
     expected: Result<ReferenceResult, EvaluationError>,
     found: Result<ReferenceResult, QueryError>,
 ) -> Option<String> {
@@ -121,7 +146,8 @@ fn compare(
         }
         (Ok(expected), Ok(found)) => (expected, found),
     };
-    differs(records, generated, &expected, &found).or_else(|| rounding_difference(generated, &expected, &found))
+    differs(records, generated, quantiles, &expected, &found)
+        .or_else(|| rounding_difference(generated, &expected, &found))
 }
 
 /// Given two results that match within the tolerance, describes a value that is not identical although the query involves no rounding.
@@ -150,6 +176,7 @@ fn bits(value: f64) -> u64 {
 pub(crate) fn differs<'a>(
     records: impl IntoIterator<Item = &'a ReferenceRecord>,
     generated: &GeneratedQuery,
+    quantiles: Quantiles,
     expected: &ReferenceResult,
     found: &ReferenceResult,
 ) -> Option<String> {
@@ -157,7 +184,7 @@ pub(crate) fn differs<'a>(
         (_, ReferenceResult::Rows(expected), ReferenceResult::Rows(found)) => expected == found,
         (_, ReferenceResult::Scalar(expected), ReferenceResult::Scalar(found)) => near(*expected, *found),
         (LogQlExpr::Metric(MetricExpr::Aggregate { op, inner, .. }), _, _) if is_ranking(*op) => {
-            rankings_match(records, inner, generated.ask, expected, found)
+            rankings_match(records, inner, generated.ask, quantiles, expected, found)
         }
         (
             LogQlExpr::Metric(MetricExpr::Aggregate { op: AggregateOp::Sort | AggregateOp::SortDesc, .. }),
@@ -211,6 +238,7 @@ fn rankings_match<'a>(
     records: impl IntoIterator<Item = &'a ReferenceRecord>,
     inner: &MetricExpr,
     ask: QueryTime,
+    quantiles: Quantiles,
     expected: &ReferenceResult,
     found: &ReferenceResult,
 ) -> bool {
@@ -220,7 +248,7 @@ fn rankings_match<'a>(
         values.sort_unstable();
         values
     };
-    let Ok(all) = evaluate_query(records, &LogQlExpr::Metric(inner.clone()), ask) else { return false };
+    let Ok(all) = evaluate_with(records, &LogQlExpr::Metric(inner.clone()), ask, quantiles) else { return false };
     let all = points(&all);
     values(expected) == values(found)
         && points(found).iter().all(|(series, value)| all.get(series).is_some_and(|real| bits(*real) == bits(*value)))

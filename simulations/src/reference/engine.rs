@@ -13,7 +13,7 @@ use millpond_core::label::Labels;
 use millpond_core::query::ShardView;
 use millpond_core::query::ast::LogQlExpr;
 use millpond_core::query::error::QueryError;
-use millpond_core::query::merge::{ResultData, ResultMerger, ResultRecord};
+use millpond_core::query::merge::{APPROXIMATE, MergeLimits, ResultData, ResultMerger, ResultRecord};
 use millpond_core::query::partial::PartialResult;
 use millpond_core::query::plan::{Query, RangeParameters, ShardRequest, SortDirection};
 use millpond_core::query::scan::ShardScan;
@@ -24,13 +24,20 @@ use millpond_core::storage::segment::{Segment, SegmentWriter};
 
 use super::generate::data::ReferenceRecordBatch;
 use super::pipeline::field_label_name;
-use super::{LabelMap, QueryTime, ReferenceLogRow, ReferenceRecord, ReferenceResult};
+use super::{LabelMap, Quantiles, QueryTime, ReferenceLogRow, ReferenceRecord, ReferenceResult};
 use crate::generator::SimRng;
 
 const TENANT: &str = "t";
 
 /// The shards of generated records that the real query engine runs on.
 pub(super) struct EngineShards(Vec<ShardView>);
+
+pub(super) struct EngineAnswer {
+    pub(super) result: ReferenceResult,
+    pub(super) quantiles: Quantiles,
+    /// The memory that the merged results of the last pass took.
+    pub(super) bytes: usize,
+}
 
 impl EngineShards {
     pub(super) fn new(batches: &[ReferenceRecordBatch], rng: &mut SimRng) -> Result<Self> {
@@ -48,7 +55,8 @@ impl EngineShards {
         query: &LogQlExpr,
         ask: QueryTime,
         first: usize,
-    ) -> Result<Result<ReferenceResult, QueryError>> {
+        limits: MergeLimits,
+    ) -> Result<Result<EngineAnswer, QueryError>> {
         let text = query.to_string();
         let parsed = match ask {
             QueryTime::Range { start, end, step, limit, forward } => {
@@ -68,11 +76,26 @@ impl EngineShards {
             Query::Streams(_) | Query::Overview(_) => false,
         };
         ensure!(same, "the printed query parsed as a different query: {parsed:?}");
-        Ok(self.run_query(parsed, first).map(answer))
+        Ok(self.run_query(parsed, first, limits))
     }
 
-    fn run_query(&self, query: Query, first: usize) -> Result<ResultData, QueryError> {
-        let mut gather = ResultMerger::new(query, TENANT);
+    /// If the query may be partitioned, its first pass fails, as if a scan had run out of memory.
+    fn run_query(&self, query: Query, first: usize, limits: MergeLimits) -> Result<EngineAnswer, QueryError> {
+        let mut gather = ResultMerger::with_limits(query, Some(TENANT), limits);
+        let mut outcome = if limits.may_partition {
+            Err(QueryError::Memory { max: limits.bytes })
+        } else {
+            self.run_pass(&mut gather, first)
+        };
+        while gather.end_pass(outcome)? {
+            outcome = self.run_pass(&mut gather, first);
+        }
+        let (bytes, result) = (gather.bytes(), gather.finish()?);
+        let quantiles = if result.notices == [APPROXIMATE] { Quantiles::Rounded } else { Quantiles::Exact };
+        Ok(EngineAnswer { result: answer(result.data), quantiles, bytes })
+    }
+
+    fn run_pass(&self, gather: &mut ResultMerger, first: usize) -> Result<(), QueryError> {
         for (number, request) in gather.requests().into_iter().enumerate() {
             let views = self.0.iter().cycle().skip(first).take(self.0.len());
             for view in views {
@@ -82,7 +105,7 @@ impl EngineShards {
                 }
             }
         }
-        Ok(gather.finish()?.data)
+        Ok(())
     }
 }
 

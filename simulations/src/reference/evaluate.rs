@@ -8,7 +8,7 @@ use millpond_core::query::ast::{
 
 use super::pipeline::comparison_holds;
 use super::samples::{ReferenceSample, evaluate_range, grouped, samples};
-use super::{EvaluationError, LabelMap, ReferenceRecord, ReferenceResult, sums, texts};
+use super::{EvaluationError, LabelMap, Quantiles, ReferenceRecord, ReferenceResult, sums, texts};
 
 /// The value of an expression at one point in time.
 pub(super) enum MetricExprValue {
@@ -36,13 +36,14 @@ impl MetricExprValue {
 
 pub(super) struct ReferenceMetricEvaluator<'a> {
     records: Vec<&'a ReferenceRecord>,
+    quantiles: Quantiles,
     /// Caches the samples of each range expression by its address, since they do not depend on the evaluation time.
     selected: BTreeMap<*const RangeAggregationExpr, Vec<ReferenceSample>>,
 }
 
 impl<'a> ReferenceMetricEvaluator<'a> {
-    pub(super) fn new(records: Vec<&'a ReferenceRecord>) -> Self {
-        Self { records, selected: BTreeMap::new() }
+    pub(super) fn new(records: Vec<&'a ReferenceRecord>, quantiles: Quantiles) -> Self {
+        Self { records, quantiles, selected: BTreeMap::new() }
     }
 
     /// Evaluates a range aggregation. `above` is the grouping pushed down from the enclosing aggregation.
@@ -53,7 +54,13 @@ impl<'a> ReferenceMetricEvaluator<'a> {
         time: i64,
     ) -> Result<Vec<(LabelMap, f64)>, EvaluationError> {
         let groups = range.grouping.as_ref().or(above);
-        let samples = self.selected.entry(range).or_insert_with(|| samples(&self.records, range, groups));
+        let samples = self.selected.entry(range).or_insert_with(|| {
+            let mut samples = samples(&self.records, range, groups);
+            if (range.op, self.quantiles) == (RangeOp::QuantileOverTime, Quantiles::Rounded) {
+                samples.iter_mut().for_each(ReferenceSample::round);
+            }
+            samples
+        });
         evaluate_range(range, samples, time)
     }
 

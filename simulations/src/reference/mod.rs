@@ -103,6 +103,22 @@ pub fn evaluate_query<'a>(
     query: &LogQlExpr,
     ask: QueryTime,
 ) -> Result<ReferenceResult, EvaluationError> {
+    evaluate_with(records, query, ask, Quantiles::Exact)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Quantiles {
+    Exact,
+    /// Each value is rounded to eight significant bits.
+    Rounded,
+}
+
+fn evaluate_with<'a>(
+    records: impl IntoIterator<Item = &'a ReferenceRecord>,
+    query: &LogQlExpr,
+    ask: QueryTime,
+    quantiles: Quantiles,
+) -> Result<ReferenceResult, EvaluationError> {
     let records = records.into_iter();
     match (query, ask) {
         (LogQlExpr::Logs(_), QueryTime::Instant(_)) => Err(EvaluationError::LogsAtInstant),
@@ -121,10 +137,12 @@ pub fn evaluate_query<'a>(
             Ok(ReferenceResult::Rows(rows))
         }
         (LogQlExpr::Metric(expr), QueryTime::Instant(time)) => {
-            ReferenceMetricEvaluator::new(records.collect()).at(expr, time).map(evaluate::MetricExprValue::answer)
+            ReferenceMetricEvaluator::new(records.collect(), quantiles)
+                .at(expr, time)
+                .map(evaluate::MetricExprValue::answer)
         }
         (LogQlExpr::Metric(expr), QueryTime::Range { start, end, step, .. }) => {
-            let mut evaluator = ReferenceMetricEvaluator::new(records.collect());
+            let mut evaluator = ReferenceMetricEvaluator::new(records.collect(), quantiles);
             let mut matrix: BTreeMap<LabelMap, Vec<(u32, f64)>> = BTreeMap::new();
             let (first, last) = step_bounds(start, end, step);
             for (point, time) in (0..).zip((first..=last).step_by(usize::try_from(step).expect("the step is positive")))

@@ -57,6 +57,16 @@ pub(super) fn samples(
     samples
 }
 
+impl ReferenceSample {
+    /// Rounds the value to eight significant bits.
+    pub(super) fn round(&mut self) {
+        if self.value.is_normal() {
+            let unit = (self.value.abs().log2().floor() - 7.0).exp2();
+            self.value = (self.value / unit).round() * unit;
+        }
+    }
+}
+
 /// Returns the labels that identify a series' group.
 pub(super) fn grouped(grouping: &LabelGrouping, labels: &LabelMap) -> LabelMap {
     labels.iter().filter(|(name, _)| keeps(grouping, name)).map(|(name, value)| (name.clone(), value.clone())).collect()

@@ -8,17 +8,22 @@ use super::{KIB, LINE_BYTES_MAX, MIB, STREAMS_PER_TENANT_MAX};
 pub const QUERIES_RUNNING_MAX: usize = 16;
 /// The maximum number of queued queries per node. Further ones get 429.
 pub const QUERIES_QUEUED_MAX: usize = 64;
-/// The timeout for a query.
+/// The default timeout for a query.
 pub const QUERY_DEADLINE: Duration = Duration::from_secs(60);
-/// The memory limit of one query. It is lower if the node's total query memory is not much larger.
+/// The longest timeout that can be set.
+pub const QUERY_DEADLINE_MAX: Duration = Duration::from_secs(3_600);
+/// The memory limit of one query with the default `memory_bytes`.
 pub const QUERY_BYTES_MAX: usize = 64 * MIB;
+/// A metric query is refused if one of this many equal partitions of its series does not fit in its memory.
+pub const PARTITIONS_MAX: u64 = 4_096;
+/// The maximum number of hash buckets by which `topk` rules series out. At four bytes each, they fit in one message.
+pub const PARTITION_BUCKETS_MAX: usize = 1 << 20;
 /// The cache of decompressed frames has one slot for this many bytes of its capacity. Its tables then take under 6% of it, and only
 /// frames that are cheap to decompress can exhaust the slots.
 pub const FRAME_CACHE_BYTES_PER_SLOT: usize = 2 * KIB;
 /// The maximum number of slots in the cache of decompressed frames. It bounds the tables, which are allocated at startup.
 pub const FRAME_CACHE_SLOTS_MAX: usize = 1 << 20;
-/// How long a query waits for others to release memory before it gets 503. Queries that make progress and whose clients keep reading finish
-/// sooner.
+/// How long a query waits for memory before it gets 503, while the query that has the reserve makes no progress.
 pub const QUERY_MEMORY_WAIT: Duration = Duration::from_secs(10);
 /// The approximate chunk size of a streamed response. A response that fits in one chunk is sent with its length.
 pub const RESPONSE_CHUNK_BYTES: usize = 128 * KIB;
@@ -27,7 +32,7 @@ pub const RESPONSE_CHUNK_BYTES: usize = 128 * KIB;
 pub const RESPONSE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Like `RESPONSE_STALL_TIMEOUT`, but while other queries are waiting for memory.
 pub const RESPONSE_STALL_TIMEOUT_LOW_MEMORY: Duration = Duration::from_secs(5);
-/// The maximum number of series per result.
+/// The default limit of series per result. The web UI relies on it, so it can only be raised.
 pub const SERIES_MAX: usize = 500;
 /// The maximum number of steps in a range query.
 pub const STEPS_MAX: usize = 11_000;
@@ -96,10 +101,15 @@ pub const SCAN_PAUSE_AFTER: Duration = Duration::from_millis(4);
 /// The maximum number of concurrent shard scans for other nodes. Further ones are refused and retried.
 pub const PEER_SCANS_MAX: usize = 1_024;
 /// The maximum size of a query sent as a form body.
-pub const FORM_BYTES_MAX: usize = 64 * KIB;
+pub const FORM_BYTES_MAX: usize = 4 * REQUEST_TEXT_BYTES_MAX;
 /// The maximum body size of an admin request, which contains only a few names and numbers.
 pub const ADMIN_BODY_BYTES_MAX: usize = 4 * KIB;
-/// The maximum size of a LogQL query.
+/// The limits of a query that is only run. They leave room for Grafana to expand a variable. A query that is stored keeps the lower
+/// `QUERY_` limits, because older builds must parse it.
+pub const REQUEST_TEXT_BYTES_MAX: usize = 128 * KIB;
+pub const REQUEST_REGEXES_MAX: usize = 48;
+pub const REQUEST_RANGES_MAX: usize = 32;
+/// The maximum size of a stored LogQL query, or of a plain search.
 pub const QUERY_TEXT_BYTES_MAX: usize = 16 * KIB;
 /// The maximum number of operators, calls and parentheses in a query, which bounds the depth of its syntax tree.
 pub const QUERY_DEPTH_MAX: usize = 128;
@@ -170,6 +180,10 @@ pub const SEARCH_TERMS_MAX: usize = 256;
 pub const PAGE_BYTES_MAX: usize = 8 * MIB;
 /// The most columns that a CSV export may add, and the most keys whose values one request counts.
 pub const SEARCH_NAMES_MAX: usize = 64;
+/// The default and the maximum number of groups in a table of statistics.
+pub const STATS_GROUPS: (usize, usize) = (20, 500);
+/// The most measures in such a table. Each takes a query.
+pub const STATS_MEASURES_MAX: usize = 16;
 /// How long an export retries a page that fails for a transient reason. A failover takes a few seconds.
 pub const EXPORT_RETRY_FOR: Duration = Duration::from_secs(20);
 /// The delay between those retries.

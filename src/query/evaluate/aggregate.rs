@@ -12,7 +12,7 @@ use crate::scan::group_labels;
 
 /// Returns the labels and members of each group, sorted by labels.
 fn groups(grouping: &LabelGrouping, series: Vec<Series>) -> BTreeMap<Labels, Vec<Series>> {
-    if matches!(grouping, LabelGrouping::By(names) if names.is_empty()) && !series.is_empty() {
+    if grouping.is_single() && !series.is_empty() {
         return BTreeMap::from([(super::no_labels(), series)]);
     }
     let mut groups: BTreeMap<Labels, Vec<Series>> = BTreeMap::new();

@@ -9,7 +9,7 @@ use millpond_base::label::Labels;
 use millpond_base::mutant;
 
 use super::{BinaryOperation, Series, merge_same_labels, non_empty};
-use crate::ast::{BinaryOp, LabelGrouping, MatchCardinality, VectorMatching};
+use crate::ast::{BinaryOp, MatchCardinality, VectorMatching};
 use crate::error::{OperandSide, QueryError};
 use crate::scan::group_labels;
 
@@ -21,10 +21,7 @@ struct MatchGroup {
 }
 
 fn groups(matching: &VectorMatching, left: Vec<Series>, right: Vec<Series>) -> BTreeMap<Labels, MatchGroup> {
-    let grouping = match matching {
-        VectorMatching::On(names) => LabelGrouping::By(names.clone()),
-        VectorMatching::Ignoring(names) => LabelGrouping::Without(names.clone()),
-    };
+    let grouping = matching.grouping();
     let mut groups: BTreeMap<Labels, MatchGroup> = BTreeMap::new();
     for series in left {
         groups.entry(group_labels(&grouping, &series.labels)).or_default().left.push(series);

@@ -4,6 +4,7 @@
 
 mod aggregate;
 mod matching;
+mod reduce;
 mod replace;
 
 use std::collections::BTreeMap;
@@ -12,7 +13,9 @@ use millpond_base::label::Labels;
 
 use super::ast::{AggregateOp, BinaryOp, MetricExpr};
 use super::error::QueryError;
+use super::partial::ITEM_BYTES;
 use super::plan::EvalPoints;
+pub(crate) use reduce::{Reducer, Reduction};
 
 /// A labeled time series.
 #[derive(Clone, Debug, PartialEq)]
@@ -20,6 +23,14 @@ pub struct Series {
     pub labels: Labels,
     /// Pairs of an evaluation step's index and the value at that step, in ascending order. Steps without a value are omitted.
     pub points: Vec<(u32, f64)>,
+}
+
+impl Series {
+    /// Estimates the memory used.
+    pub(crate) fn bytes(&self) -> usize {
+        let labels: usize = self.labels.iter().map(|(name, value)| name.len() + value.len()).sum();
+        labels + self.points.capacity() * size_of::<(u32, f64)>() + ITEM_BYTES
+    }
 }
 
 /// The result of evaluating a metric expression.
@@ -68,7 +79,7 @@ impl MetricEvaluator {
                 Ok(MetricValue::Vector(non_empty(ranges.next().expect("each range aggregation has a result"))))
             }
             MetricExpr::Aggregate { op, parameter, grouping, inner } => {
-                let series = vector(self.evaluate(inner, ranges)?);
+                let series = self.evaluate(inner, ranges)?.into_vector();
                 Ok(MetricValue::Vector(match op {
                     AggregateOp::Sort | AggregateOp::SortDesc if !self.instant => series,
                     AggregateOp::Sort => aggregate::sorted(series, false),
@@ -109,7 +120,8 @@ impl MetricEvaluator {
             }
             MetricExpr::LabelReplace { inner, to, replacement, from, regex } => {
                 let replace = replace::LabelReplacer::new(to, replacement, from, regex)?;
-                let replaced = vector(self.evaluate(inner, ranges)?).into_iter().map(|series| replace.apply(series));
+                let replaced =
+                    self.evaluate(inner, ranges)?.into_vector().into_iter().map(|series| replace.apply(series));
                 let labels = |labels: Labels| QueryError::SameLabels { labels: labels.to_string() };
                 merge_same_labels(replaced).map(MetricValue::Vector).map_err(labels)
             }
@@ -117,10 +129,12 @@ impl MetricEvaluator {
     }
 }
 
-fn vector(value: MetricValue) -> Vec<Series> {
-    match value {
-        MetricValue::Vector(series) => series,
-        MetricValue::Scalar(_) => unreachable!("the parser rejects a scalar where a vector is required"),
+impl MetricValue {
+    pub(crate) fn into_vector(self) -> Vec<Series> {
+        match self {
+            Self::Vector(series) => series,
+            Self::Scalar(_) => unreachable!("the parser rejects a scalar where a vector is required"),
+        }
     }
 }
 

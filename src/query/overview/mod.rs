@@ -159,7 +159,7 @@ impl Query {
     /// Plans a query for the totals of the matching streams (`/index/stats`).
     pub fn stats(selector: &str, start: i64, end: i64) -> Result<Self, QueryError> {
         let buckets = time_buckets(start, end, Some(i64::MAX))?;
-        let matchers = parser::parse_selector(selector)?;
+        let matchers = parser::parse_selector_within(selector, parser::ParseLimits::REQUEST)?;
         Ok(Self::Overview(OverviewQuery::Stats(VolumeQuery {
             matchers,
             start,
@@ -173,7 +173,7 @@ impl Query {
     pub fn volume(selector: &str, parameters: VolumeParameters<'_>) -> Result<Self, QueryError> {
         let VolumeParameters { start, end, step, ranged, limit, target, by_labels } = parameters;
         let buckets = time_buckets(start, end, if ranged { step } else { Some(i64::MAX) })?;
-        let matchers = parser::parse_selector(selector)?;
+        let matchers = parser::parse_selector_within(selector, parser::ParseLimits::REQUEST)?;
         let limit = parse_limit("limit", limit, limits::VOLUME_SERIES)?;
         let listed = target.map(|names| names.split(',').map(|name| name.trim().to_owned()));
         let listed: Option<Vec<String>> = listed.map(|names| names.filter(|name| !name.is_empty()).collect());
@@ -201,7 +201,7 @@ impl Query {
     /// Plans a query for the fields of the newest records (`/detected_fields`), or the values of one (`/detected_field/{name}/values`).
     pub fn detected_fields(text: &str, field: Option<String>, parameters: FieldParameters) -> Result<Self, QueryError> {
         let FieldParameters { start, end, line_limit, limit } = parameters;
-        let LogQlExpr::Logs(logs) = plan::parse(text)? else {
+        let LogQlExpr::Logs(logs) = plan::parse_request(text)? else {
             return Err(QueryError::parameter("query", text, "a log query"));
         };
         if end < start {
@@ -216,7 +216,7 @@ impl Query {
 
     /// Plans a query for common line patterns (`/patterns`).
     pub fn patterns(selector: &str, start: i64, end: i64, step: Option<i64>) -> Result<Self, QueryError> {
-        let matchers = parser::parse_selector(selector)?;
+        let matchers = parser::parse_selector_within(selector, parser::ParseLimits::REQUEST)?;
         let step = time_buckets(start, end, step)?.step;
         // Align samples to multiples of the step, so that results for different ranges line up.
         let buckets = time_buckets(start.div_euclid(step).saturating_mul(step), end, Some(step))?;
@@ -225,7 +225,11 @@ impl Query {
 }
 
 /// Returns the requested value or the default. Fails if the value is 0 or above the maximum.
-fn parse_limit(name: &str, request: Option<u64>, (default, most): (usize, usize)) -> Result<u32, QueryError> {
+pub(crate) fn parse_limit(
+    name: &str,
+    request: Option<u64>,
+    (default, most): (usize, usize),
+) -> Result<u32, QueryError> {
     let number = request.map_or(Some(default), |request| usize::try_from(request).ok());
     let fits = number.filter(|number| (1..=most).contains(number)).and_then(|number| u32::try_from(number).ok());
     fits.ok_or_else(|| QueryError::parameter(name, request.unwrap_or_default(), &format!("a number from 1 to {most}")))

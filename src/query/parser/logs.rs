@@ -75,7 +75,12 @@ impl LogQlParser {
         let matcher = Matcher { name, op, value };
         if matches!(op, LabelMatchOp::Matches | LabelMatchOp::NotMatches) {
             self.count_regex(position)?;
-            filters::CompiledLabelMatcher::new(&matcher).map_err(|error| with_position(error, position))?;
+            let checked = if self.limits == super::ParseLimits::STORED {
+                filters::check_storable(&matcher.value)
+            } else {
+                filters::CompiledLabelMatcher::new(&matcher).map(drop)
+            };
+            checked.map_err(|error| with_position(error, position))?;
         }
         Ok(matcher)
     }

@@ -13,7 +13,9 @@ mod metric;
 #[cfg(test)]
 mod tests;
 
-use millpond_base::limits::{QUERY_DEPTH_MAX, QUERY_REGEXES_MAX, QUERY_TEXT_BYTES_MAX};
+use millpond_base::limits::{
+    QUERY_DEPTH_MAX, QUERY_REGEXES_MAX, QUERY_TEXT_BYTES_MAX, REQUEST_REGEXES_MAX, REQUEST_TEXT_BYTES_MAX,
+};
 
 use super::ast::{LogQlExpr, Matcher};
 use super::error::{ParseErrorKind, QueryError};
@@ -22,7 +24,19 @@ use super::lexer::{LogQlToken, TextPosition, tokens};
 
 const SELECTOR: &str = "a stream selector such as {app=\"x\"}";
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct ParseLimits {
+    bytes: usize,
+    regexes: usize,
+}
+
+impl ParseLimits {
+    pub(super) const STORED: Self = Self { bytes: QUERY_TEXT_BYTES_MAX, regexes: QUERY_REGEXES_MAX };
+    pub(super) const REQUEST: Self = Self { bytes: REQUEST_TEXT_BYTES_MAX, regexes: REQUEST_REGEXES_MAX };
+}
+
 struct LogQlParser {
+    limits: ParseLimits,
     tokens: Vec<(LogQlToken, TextPosition)>,
     at: usize,
     /// The number of operators and calls so far. Limiting it limits the depth of the tree.
@@ -36,12 +50,20 @@ struct LogQlParser {
 
 /// Parses a query.
 pub fn parse(text: &str) -> Result<LogQlExpr, QueryError> {
-    Ok(parse_with_positions(text)?.0)
+    Ok(parse_with_positions(text, ParseLimits::STORED)?.0)
+}
+
+/// Like [`parse`], with the higher limits of a query that is not stored.
+pub fn parse_request(text: &str) -> Result<LogQlExpr, QueryError> {
+    Ok(parse_with_positions(text, ParseLimits::REQUEST)?.0)
 }
 
 /// Like [`parse`], but also returns the position of each stage and `unwrap`, in source order.
-pub(super) fn parse_with_positions(text: &str) -> Result<(LogQlExpr, Vec<TextPosition>), QueryError> {
-    let mut parser = LogQlParser::new(text)?;
+pub(super) fn parse_with_positions(
+    text: &str,
+    limits: ParseLimits,
+) -> Result<(LogQlExpr, Vec<TextPosition>), QueryError> {
+    let mut parser = LogQlParser::new(text, limits)?;
     let expr = parser.expr()?;
     let expected = match &expr {
         LogQlExpr::Logs(_) => "a stage or the end of the query",
@@ -53,7 +75,11 @@ pub(super) fn parse_with_positions(text: &str) -> Result<(LogQlExpr, Vec<TextPos
 
 /// Parses a bare stream selector, as used by `/series` and `/labels`. Here `{}` is allowed and selects all streams.
 pub fn parse_selector(text: &str) -> Result<Vec<Matcher>, QueryError> {
-    let mut parser = LogQlParser::new(text)?;
+    parse_selector_within(text, ParseLimits::STORED)
+}
+
+pub(super) fn parse_selector_within(text: &str, limits: ParseLimits) -> Result<Vec<Matcher>, QueryError> {
+    let mut parser = LogQlParser::new(text, limits)?;
     let matchers = parser.matchers()?;
     parser.end("the end of the selector")?;
     Ok(matchers)
@@ -65,12 +91,12 @@ pub fn format_query(text: &str) -> Result<String, QueryError> {
 }
 
 impl LogQlParser {
-    fn new(text: &str) -> Result<Self, QueryError> {
-        if text.len() > QUERY_TEXT_BYTES_MAX {
-            let cause = ParseErrorKind::TooLong { bytes: text.len(), max: QUERY_TEXT_BYTES_MAX };
+    fn new(text: &str, limits: ParseLimits) -> Result<Self, QueryError> {
+        if text.len() > limits.bytes {
+            let cause = ParseErrorKind::TooLong { bytes: text.len(), max: limits.bytes };
             return Err(TextPosition { line: 1, column: 1 }.error(cause));
         }
-        Ok(Self { tokens: tokens(text), at: 0, nodes: 0, open: 0, regexes: 0, stages: Vec::new() })
+        Ok(Self { limits, tokens: tokens(text), at: 0, nodes: 0, open: 0, regexes: 0, stages: Vec::new() })
     }
 
     fn peek(&self) -> &LogQlToken {
@@ -215,9 +241,9 @@ impl LogQlParser {
 
     fn count_regex(&mut self, position: TextPosition) -> Result<(), QueryError> {
         self.regexes += 1;
-        if self.regexes > QUERY_REGEXES_MAX {
+        if self.regexes > self.limits.regexes {
             let what = "regular expressions".to_owned();
-            return Err(position.error(ParseErrorKind::TooMany { what, max: QUERY_REGEXES_MAX }));
+            return Err(position.error(ParseErrorKind::TooMany { what, max: self.limits.regexes }));
         }
         Ok(())
     }

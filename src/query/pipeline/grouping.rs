@@ -8,7 +8,7 @@ use millpond_block::{BlockError, ValueMapper};
 
 use super::columnar::LabelColumns;
 use crate::ast::LabelGrouping;
-use crate::series::{SeriesIndex, SeriesKeys, key_of};
+use crate::series::{SeriesKeys, key_of};
 
 /// The series of a combination of values is cached if there are at most this many combinations per row.
 const CACHED_COMBINATIONS_PER_ROW: usize = 4;
@@ -43,13 +43,13 @@ impl LabelColumns<'_> {
         Ok((names.len() * self.rows.len() <= SCAN_GROUP_VALUES_MAX).then_some(names))
     }
 
-    /// Returns each row's series number in `index`, which may also gain series without rows. `unwrapped` names the label that `unwrap`
+    /// Returns each row's series number. `number` assigns them, and may also get series without rows. `unwrapped` names the label that `unwrap`
     /// consumed. If the series cannot be determined from columns, defers all rows. No row may have an error.
-    pub fn series<T: Default>(
+    pub fn series(
         &mut self,
         grouping: Option<&LabelGrouping>,
         unwrapped: Option<&str>,
-        index: &mut SeriesIndex<T>,
+        number: impl FnOnce(&SeriesKeys) -> Vec<u32>,
     ) -> Result<Vec<u32>, BlockError> {
         let Some(names) = self.group_names(grouping, unwrapped)?.filter(|_| !self.rows.is_empty()) else {
             self.defer_all();
@@ -75,7 +75,7 @@ impl LabelColumns<'_> {
             Ok(columns) => self.combined_keys(&columns),
             Err(columns) => self.combined_keys(&columns),
         };
-        let series = index.numbers(&keys);
+        let series = number(&keys);
         key_of_row.iter_mut().for_each(|key| *key = series[*key as usize]);
         Ok(key_of_row)
     }

@@ -78,11 +78,11 @@ fn by_selection(q: f64, mut lists: &[(PointRange, Vec<f64>)], points: u32) -> Ve
         if let Some(last) = window.len().checked_sub(1) {
             // The second rank that is requested follows the first, so only the greater values are searched for it.
             let mut below = 0;
-            let nth = |before: u32| {
+            let nth = |before: u64| {
                 let skipped = std::mem::replace(&mut below, before as usize);
                 *window[skipped..].select_nth_unstable_by(before as usize - skipped, |a, b| order(*a, *b)).1
             };
-            found.push((point, interpolate(q, u32::try_from(last).expect("bounded by QUERY_NUMBERS_MAX"), nth)));
+            found.push((point, interpolate(q, last as u64, nth)));
         }
     }
     found
@@ -112,16 +112,16 @@ fn by_ranks(q: f64, lists: Vec<(PointRange, Vec<f64>)>, points: u32) -> Vec<(u32
             present.set(ranks[left] as usize, false);
             left += 1;
         }
-        let nth = |before: u32| values[sorted[present.nth(before)] as usize];
+        let nth = |before: u64| values[sorted[present.nth(before as u32)] as usize];
         if let Some(last) = (entered - left).checked_sub(1) {
-            found.push((point, interpolate(q, u32::try_from(last).expect("bounded by QUERY_NUMBERS_MAX"), nth)));
+            found.push((point, interpolate(q, last as u64, nth)));
         }
     }
     found
 }
 
 /// Interpolates the quantile `q` of sorted values. `nth` returns the value at an index from 0 to `last`, and is called in ascending order.
-fn interpolate(q: f64, last: u32, mut nth: impl FnMut(u32) -> f64) -> f64 {
+pub(super) fn interpolate(q: f64, last: u64, mut nth: impl FnMut(u64) -> f64) -> f64 {
     if q.is_nan() {
         return f64::NAN;
     }
@@ -131,9 +131,9 @@ fn interpolate(q: f64, last: u32, mut nth: impl FnMut(u32) -> f64) -> f64 {
     if q > 1.0 {
         return f64::INFINITY;
     }
-    let rank = q * f64::from(last);
+    let rank = q * last as f64;
     let weight = rank - rank.floor();
-    let lower = rank.floor() as u32;
+    let lower = (rank.floor() as u64).min(last);
     nth(lower) * (1.0 - weight) + nth((lower + 1).min(last)) * weight
 }
 
@@ -180,7 +180,7 @@ mod tests {
                 }
                 values.sort_by(f64::total_cmp);
                 if !values.is_empty() {
-                    let last = values.len() as u32 - 1;
+                    let last = values.len() as u64 - 1;
                     expected.push((point, interpolate(q, last, |at| values[at as usize])));
                 }
             }
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn quantiles_interpolate_and_are_infinite_outside_zero_to_one() {
         let values = [f64::NAN, 1.0, 2.0, 4.0];
-        let of = |q, from: usize| interpolate(q, (values.len() - from) as u32 - 1, |at| values[at as usize + from]);
+        let of = |q, from: usize| interpolate(q, (values.len() - from) as u64 - 1, |at| values[at as usize + from]);
         assert_eq!((of(0.0, 1), of(0.5, 1), of(0.75, 1), of(1.0, 1)), (1.0, 2.0, 3.0, 4.0));
         assert_eq!((of(-0.1, 1), of(1.1, 1)), (f64::NEG_INFINITY, f64::INFINITY));
         assert!(of(0.1, 0).is_nan() && of(f64::NAN, 1).is_nan());

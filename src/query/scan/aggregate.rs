@@ -9,16 +9,18 @@ use millpond_block::rows::{ColumnProjection, RecordsSummary};
 use millpond_block::selection::RowSelection;
 
 use super::chunk::OpenChunk;
+use super::partition_index::{PartitionIndex, is_inside};
 use super::segment_results::{SegmentOperator, decode_result};
 use super::windows::{PointShift, SlidingWindows, needs_lines, series_key, skip_rows};
-use super::{ChunkProgress, ScanControlFn, check_memory};
+use super::{ChunkProgress, ScanControlFn};
 use crate::ast::LabelGrouping;
 use crate::error::QueryError;
-use crate::partial::{PartialAggregateSeries, pairs};
+use crate::partial::PartialAggregateSeries;
+use crate::partition::{BucketBounds, SeriesPartition};
 use crate::pipeline::{ColumnarPlan, CompiledUnwrap, LogPipeline, ProcessedRecord};
 use crate::plan::{EvalPoints, UnwrapQuery, encode};
 use crate::range::{PartialAggregate, PartialAggregateKind, PointRange, SeriesAggregates, UnwrappedSample};
-use crate::series::{SeriesIndex, key_of};
+use crate::series::{key_of, pairs_of};
 
 /// From this many consecutive values of one series on, adding them at once is faster.
 const VALUES_AT_ONCE_MIN: usize = 32;
@@ -46,15 +48,15 @@ impl SeriesState {
 /// The partial aggregates of all series.
 struct Aggregates {
     kind: PartialAggregateKind,
-    index: SeriesIndex<SeriesState>,
+    index: PartitionIndex<SeriesState>,
     /// The memory that the aggregates use, in bytes.
     held: usize,
     samples: usize,
 }
 
 impl Aggregates {
-    fn new(kind: PartialAggregateKind) -> Self {
-        Self { kind, index: SeriesIndex::default(), held: 0, samples: 0 }
+    fn new(kind: PartialAggregateKind, partition: Option<&SeriesPartition>) -> Self {
+        Self { kind, index: PartitionIndex::new(partition), held: 0, samples: 0 }
     }
 
     fn bytes(&self) -> usize {
@@ -63,27 +65,33 @@ impl Aggregates {
 
     /// Merges a partial aggregate into those of a series.
     fn merge(&mut self, series: u32, range: PointRange, aggregate: PartialAggregate) {
-        let state = self.index.value_mut(series);
-        state.earlier.extend(state.latest.take());
-        self.held += match state.earlier.entry(range) {
-            Entry::Occupied(mut known) => known.get_mut().merge_measured(&aggregate),
-            Entry::Vacant(place) => place.insert(aggregate).bytes(),
+        let SeriesState { latest, earlier } = self.index.inside.value_mut(series);
+        self.held += match latest {
+            None => latest.insert((range, aggregate)).1.bytes(),
+            Some((own, known)) if *own == range => known.merge_measured(&aggregate),
+            Some(_) => match earlier.entry(range) {
+                Entry::Occupied(mut known) => known.get_mut().merge_measured(&aggregate),
+                Entry::Vacant(place) => place.insert(aggregate).bytes(),
+            },
         };
     }
 
-    fn finish(self) -> Vec<PartialAggregateSeries> {
-        let series =
-            self.index.into_sorted().into_iter().filter_map(|(labels, SeriesState { latest, mut earlier })| {
-                earlier.extend(latest);
-                let folds: Vec<_> = earlier.into_iter().collect();
-                (!folds.is_empty()).then(|| PartialAggregateSeries { labels: pairs(&labels), folds })
-            });
-        series.collect()
+    fn finish(self) -> (Vec<PartialAggregateSeries>, BucketBounds) {
+        let (keys, states) = self.index.inside.into_parts();
+        let series = states.into_iter().enumerate().filter_map(|(series, SeriesState { latest, earlier })| {
+            let (latest, mut folds) = (latest?, Vec::with_capacity(earlier.len() + 1));
+            folds.extend(earlier);
+            folds.insert(folds.partition_point(|(range, _)| *range < latest.0), latest);
+            let mut labels = Vec::with_capacity(1);
+            labels.extend(pairs_of(keys.get(series)).map(|(name, value)| (name.to_owned(), value.to_owned())));
+            Some(PartialAggregateSeries { labels, folds })
+        });
+        (series.collect(), self.index.bounds)
     }
 
     #[inline]
     fn add(&mut self, series: u32, range: PointRange, sample: UnwrappedSample) {
-        let state = self.index.value_mut(series);
+        let Some(state) = self.index.value_or_bound(series, sample.value) else { return };
         let is_latest = state.latest.as_ref().is_some_and(|(latest, _)| *latest == range);
         let is_new = !is_latest && state.switch_to(range, self.kind, sample);
         let (_, aggregate) = state.latest.as_mut().expect("the series has an aggregate for the range");
@@ -93,12 +101,13 @@ impl Aggregates {
 
     /// Adds values whose positions the aggregates do not need.
     fn add_values(&mut self, series: u32, range: PointRange, values: &[f64]) {
-        let (one_by_one, at_once) = values.split_at(if values.len() < VALUES_AT_ONCE_MIN { values.len() } else { 1 });
+        let (one_by_one, at_once) =
+            values.split_at(if values.len() < VALUES_AT_ONCE_MIN || !is_inside(series) { values.len() } else { 1 });
         for value in one_by_one {
             self.add(series, range, UnwrappedSample { timestamp: 0, shard: 0, offset: 0, value: *value });
         }
         if !at_once.is_empty() {
-            let (_, aggregate) = self.index.value_mut(series).latest.as_mut().expect("a value was just added");
+            let (_, aggregate) = self.index.inside.value_mut(series).latest.as_mut().expect("a value was just added");
             self.held += aggregate.add_values(at_once);
             self.samples += at_once.len();
         }
@@ -129,7 +138,7 @@ impl UnwrapAggregator {
             lines: needs_lines(&query.logs.stages),
             windows: SlidingWindows { points: query.points, window: query.window },
             grouping: query.grouping.clone(),
-            aggregates: Aggregates::new(query.keep),
+            aggregates: Aggregates::new(query.keep, query.partition.as_ref()),
             set_aside: None,
         })
     }
@@ -169,7 +178,8 @@ impl UnwrapAggregator {
             return Ok(columns.deferred());
         }
         let values = chunk.with_location(columns.unwrap(unwrap))?;
-        let series = columns.series(self.grouping.as_ref(), Some(unwrap.label()), &mut aggregates.index);
+        let series =
+            columns.series(self.grouping.as_ref(), Some(unwrap.label()), |keys| aggregates.index.numbers(keys));
         let (series, rows) = (chunk.with_location(series)?, columns.rows());
         if aggregates.kind.needs_positions() && !rows.is_empty() {
             let times = chunk.with_location(chunk.records.timestamps())?;
@@ -214,24 +224,24 @@ impl UnwrapAggregator {
         if self.aggregates.kind.buffers_samples() && self.aggregates.samples > QUERY_NUMBERS_MAX {
             return Err(QueryError::TooManyNumbers { max: QUERY_NUMBERS_MAX });
         }
-        check_memory(self.bytes()).map(|()| skip_rows(rows, done))
+        Ok(skip_rows(rows, done))
     }
 
-    pub(super) fn finish(self) -> Vec<PartialAggregateSeries> {
+    pub(super) fn finish(self) -> (Vec<PartialAggregateSeries>, BucketBounds) {
         self.aggregates.finish()
     }
 }
 
 impl SegmentOperator for UnwrapAggregator {
     fn begin_segment(&mut self, points: EvalPoints) {
-        let empty = Aggregates::new(self.aggregates.kind);
+        let empty = Aggregates::new(self.aggregates.kind, None);
         self.set_aside = Some((replace(&mut self.windows.points, points), replace(&mut self.aggregates, empty)));
     }
 
     fn end_segment(&mut self) -> Vec<u8> {
         let (points, aggregates) = self.set_aside.take().expect("a segment was begun");
         self.windows.points = points;
-        encode(&replace(&mut self.aggregates, aggregates).finish())
+        encode(&replace(&mut self.aggregates, aggregates).finish().0)
     }
 
     fn add_segment(&mut self, encoded: &[u8], shift: PointShift) -> Result<(), QueryError> {
@@ -243,6 +253,6 @@ impl SegmentOperator for UnwrapAggregator {
                 }
             }
         }
-        check_memory(self.bytes())
+        Ok(())
     }
 }

@@ -9,18 +9,20 @@ use millpond_block::rows::{ColumnProjection, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
 
 use super::chunk::OpenChunk;
+use super::partition_index::PartitionIndex;
 use super::segment_results::{SegmentOperator, decode_result};
 use super::step_counts::StepCounts;
 use super::stream_filter::PerStreamCache;
 use super::windows::{PointShift, SlidingWindows, needs_lines, series_key, skip_rows};
-use super::{ChunkProgress, ScanControlFn, check_memory};
+use super::{ChunkProgress, ScanControlFn};
 use crate::ast::LabelGrouping;
 use crate::error::QueryError;
 use crate::partial::{CountTable, NameValuePairs};
+use crate::partition::BucketBounds;
 use crate::pipeline::{ColumnarPlan, ERROR, LogPipeline, PipelineInput, matches_any_name};
 use crate::plan::{CountQuery, EvalPoints, encode};
 use crate::range::PointRange;
-use crate::series::{SeriesIndex, key_of, pairs_of};
+use crate::series::{key_of, pairs_of};
 
 /// Returns the labels of the group that a series belongs to.
 pub fn group_labels(grouping: &LabelGrouping, labels: &Labels) -> Labels {
@@ -30,7 +32,7 @@ pub fn group_labels(grouping: &LabelGrouping, labels: &Labels) -> Labels {
 /// The counts of all series.
 #[derive(Default)]
 struct SeriesCounts {
-    index: SeriesIndex<StepCounts>,
+    index: PartitionIndex<StepCounts>,
     /// The memory that the counts own, in bytes.
     held: usize,
 }
@@ -43,7 +45,9 @@ impl SeriesCounts {
     /// Adds a number of records and their line bytes to a series.
     #[inline]
     fn add(&mut self, points: EvalPoints, series: u32, range: PointRange, amounts: (usize, usize)) {
-        self.index.value_mut(series).add(points.count, range, amounts, &mut self.held);
+        if let Some(counts) = self.index.value_or_bound(series, amounts.0.max(amounts.1) as f64) {
+            counts.add(points.count, range, amounts, &mut self.held);
+        }
     }
 }
 
@@ -81,7 +85,7 @@ impl WindowCounter {
             bytes_of_lines: query.bytes,
             windows: SlidingWindows { points: query.points, window: query.window },
             grouping: query.grouping.clone(),
-            series: SeriesCounts::default(),
+            series: SeriesCounts { index: PartitionIndex::new(query.partition.as_ref()), held: 0 },
             by_stream: PerStreamCache::default(),
             set_aside: None,
         })
@@ -107,13 +111,13 @@ impl WindowCounter {
     ) -> Result<ChunkProgress, QueryError> {
         let remaining = RowSelection::default();
         if let Some(matched) = self.count_by_minute(chunk)? {
-            return check_memory(self.bytes()).map(|()| ChunkProgress { matched, remaining });
+            return Ok(ChunkProgress { matched, remaining });
         }
         let mut rows = chunk.select_rows(&self.windows.covered())?;
         let matched = rows.len() as u64;
         chunk.apply_leading_filters(&self.pipeline, &mut self.plan, &mut rows)?;
         if rows.is_empty() || self.count_by_stream(chunk, &rows)? || self.count_by_value(chunk, &rows)? {
-            return check_memory(self.bytes()).map(|()| ChunkProgress { matched, remaining });
+            return Ok(ChunkProgress { matched, remaining });
         }
         let deferred = self.count_on_columns(chunk, &rows)?;
         Ok(ChunkProgress { matched, remaining: self.process_rows(chunk, deferred, control)? })
@@ -137,7 +141,7 @@ impl WindowCounter {
                 Ok(())
             })?;
         }
-        check_memory(self.bytes()).map(|()| skip_rows(rows, done))
+        Ok(skip_rows(rows, done))
     }
 
     /// Returns true if the query's result can depend on a field with this name. The pipeline must need only stored data.
@@ -253,7 +257,8 @@ impl WindowCounter {
     fn count_on_columns(&mut self, chunk: &OpenChunk<'_>, rows: &RowSelection) -> Result<RowSelection, QueryError> {
         let mut columns = chunk.with_location(self.plan.run(&self.pipeline, &chunk.records, rows))?;
         columns.defer_errors();
-        let series = chunk.with_location(columns.series(self.grouping.as_ref(), None, &mut self.series.index))?;
+        let series = chunk
+            .with_location(columns.series(self.grouping.as_ref(), None, |keys| self.series.index.numbers(keys)))?;
         let mut lengths = Vec::new();
         if self.bytes_of_lines && !series.is_empty() {
             let counted = RowSelection::of_rows(columns.rows());
@@ -267,12 +272,12 @@ impl WindowCounter {
         Ok(columns.deferred())
     }
 
-    pub(super) fn finish(self) -> CountTable {
-        let ((keys, counts), mut table) = (self.series.index.into_parts(), CountTable::default());
+    pub(super) fn finish(self) -> (CountTable, BucketBounds) {
+        let ((keys, counts), mut table) = (self.series.index.inside.into_parts(), CountTable::default());
         for (series, counts) in counts.into_iter().enumerate() {
             table.push(keys.get(series), |out| counts.append_to(self.windows.points.count, self.bytes_of_lines, out));
         }
-        table
+        (table, self.series.index.bounds)
     }
 }
 
@@ -287,7 +292,7 @@ impl SegmentOperator for WindowCounter {
     fn end_segment(&mut self) -> Vec<u8> {
         let (points, series) = self.set_aside.take().expect("a segment was begun");
         let count = std::mem::replace(&mut self.windows.points, points).count;
-        let (keys, counts) = std::mem::replace(&mut self.series, series).index.into_parts();
+        let (keys, counts) = std::mem::replace(&mut self.series, series).index.inside.into_parts();
         self.by_stream = PerStreamCache::default();
         let series = counts.into_iter().enumerate().filter_map(|(series, counts)| {
             let (mut numbers, mut end) = (Vec::new(), 0);
@@ -313,6 +318,6 @@ impl SegmentOperator for WindowCounter {
                 }
             }
         }
-        check_memory(self.bytes())
+        Ok(())
     }
 }

@@ -14,6 +14,7 @@ mod distinct_values;
 mod field_scan;
 mod list;
 mod overview_scan;
+mod partition_index;
 mod pattern_scan;
 mod pending;
 mod segment_results;
@@ -39,6 +40,7 @@ use super::frame_cache::FrameStore;
 use super::overview::detected::{DetectedFieldAccumulator, DetectionParsers, FieldsQuery, PartialField};
 use super::overview::{OverviewOperation, PartialOverview};
 use super::partial::{CountTable, PartialData, PartialRecords, PartialResult, PruningStats, ReadOutcome, ScanStats};
+use super::partition::BucketBounds;
 use super::pipeline::{LogPipeline, RequiredContent};
 use super::plan::{LogQuery, OffsetQuery, ShardOperation, ShardRequest, SortDirection};
 use super::result_cache::ResultStore;
@@ -112,6 +114,8 @@ pub struct ScanOptions {
     pub node: Option<NodeId>,
     /// Raises the size at which a read by offset is truncated above `PARTIAL_BYTES`. Such a result cannot be sent to another node.
     pub result_bytes: usize,
+    /// Raises the memory limit of a metric query above `QUERY_BYTES_MAX`.
+    pub memory_bytes: usize,
 }
 
 /// The batch or block that a scan is reading.
@@ -157,6 +161,7 @@ pub struct ShardScan {
     tier: TierReads,
     /// The last offset of the segment that was last looked up in the result cache.
     entered: Option<Offset>,
+    memory_bytes: usize,
 }
 
 /// Tells a scan whether to continue, pause or stop. It is checked before each record that runs through the pipeline, because one batch or
@@ -356,7 +361,7 @@ impl ShardScan {
 
     /// Like [`ShardScan::new`], but with caches, or for a part of the shard.
     pub fn with_options(request: &ShardRequest, view: &ShardView, options: ScanOptions) -> Result<Self, QueryError> {
-        let ScanOptions { frames, results, extent, deleted, node, result_bytes } = options;
+        let ScanOptions { frames, results, extent, deleted, node, result_bytes, memory_bytes } = options;
         if let ShardOperation::Offsets(OffsetQuery { from: Some(offset), .. }) = request.want
             && offset < view.first.0
         {
@@ -418,6 +423,7 @@ impl ShardScan {
             ranges,
             tier,
             entered: None,
+            memory_bytes: memory_bytes.max(QUERY_BYTES_MAX),
         };
         scan.enqueue_view(view);
         Ok(scan)
@@ -452,6 +458,9 @@ impl ShardScan {
         let more = self.read_next(control)?;
         if !more {
             self.complete_segment_before(u64::MAX)?;
+        }
+        if self.operator.per_segment().is_some() && self.operator.bytes() > self.memory_bytes {
+            return Err(QueryError::Memory { max: self.memory_bytes });
         }
         Ok(more)
     }
@@ -579,7 +588,7 @@ impl ShardScan {
 
     /// Returns the results so far. They are complete once [`ShardScan::step`] has returned false.
     pub fn finish(self) -> PartialResult {
-        let is_split = !self.ranges.is_empty();
+        let (is_split, mut bounds) = (!self.ranges.is_empty(), BucketBounds::default());
         let found = match self.operator {
             // The ranges also cover what the scan found before it was split.
             ScanOperator::Collect(_) if is_split => {
@@ -588,8 +597,16 @@ impl ShardScan {
             ScanOperator::Count(_) if is_split => PartialData::Counts(CountTable::default()),
             ScanOperator::Aggregate(_) if is_split => PartialData::Folds(Vec::new()),
             ScanOperator::Collect(collector) => PartialData::Records(collector.finish(self.end.0)),
-            ScanOperator::Count(counter) => PartialData::Counts(counter.finish()),
-            ScanOperator::Aggregate(sampler) => PartialData::Folds(sampler.finish()),
+            ScanOperator::Count(counter) => {
+                let counts;
+                (counts, bounds) = counter.finish();
+                PartialData::Counts(counts)
+            }
+            ScanOperator::Aggregate(sampler) => {
+                let folds;
+                (folds, bounds) = sampler.finish();
+                PartialData::Folds(folds)
+            }
             ScanOperator::List(lister) => lister.finish(),
             ScanOperator::Overview(scanner) => PartialData::Overview(scanner.finish()),
             ScanOperator::DetectFields(collector, fields) => {
@@ -606,6 +623,6 @@ impl ShardScan {
             ranges,
             ..ReadOutcome::default()
         };
-        PartialResult { seen: stats, weighed: pruning, outcome, ..PartialResult::new(shard, end.0, found) }
+        PartialResult { seen: stats, weighed: pruning, outcome, bounds, ..PartialResult::new(shard, end.0, found) }
     }
 }

@@ -58,14 +58,14 @@ pub(super) struct SegmentResults {
 }
 
 impl SegmentResults {
-    /// Returns `None` if the results of `request` are not cached. Those that keep every sample are too large.
+    /// Returns `None` if the results of `request` are not cached. Those that keep every sample or need partitions are too large.
     pub(super) fn new(
         request: &ShardRequest,
         shard: ShardId,
         deleted: RaftIndex,
         store: Arc<dyn ResultStore>,
     ) -> Option<Self> {
-        let mut want = request.want.clone();
+        let mut want = request.want.partition().is_none().then(|| request.want.clone())?;
         let (points, window) = match &mut want {
             ShardOperation::Numbers(UnwrapQuery { keep, .. }) if keep.buffers_samples() => return None,
             ShardOperation::Counts(CountQuery { points, window, .. })

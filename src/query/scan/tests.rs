@@ -3,6 +3,7 @@
 mod columns;
 mod deleted;
 mod fixtures;
+mod passes;
 mod reference;
 mod restricted;
 mod search;

@@ -103,7 +103,7 @@ async fn patterns(admission: QueryAdmission, request: Request) -> Response {
 
 async fn format_query(_: QueryAdmission, request: Request) -> Result<Response, RequestError> {
     let params = RequestParams::from_request(request).await?;
-    let formatted = parser::parse(query_text(&params))?.to_string();
+    let formatted = parser::parse_request(query_text(&params))?.to_string();
     Ok(answer_json(StatusCode::OK, &json!({ "status": "success", "data": formatted })))
 }
 
@@ -126,10 +126,10 @@ async fn drilldown_limits(admission: QueryAdmission, _: Request) -> Response {
         "max_query_length": "0s",
         "max_query_lookback": "0s",
         "max_query_range": "0s",
-        "max_query_series": limits::SERIES_MAX,
+        "max_query_series": context.config().node.limits.query_series_max,
         "metric_aggregation_enabled": false,
         "pattern_persistence_enabled": true,
-        "query_timeout": duration(limits::QUERY_DEADLINE),
+        "query_timeout": duration(context.config().node.limits.query_timeout.0),
         "retention_period": duration(retention.age.unwrap_or_default()),
         "volume_enabled": true,
         "volume_max_series": limits::VOLUME_SERIES.1,

@@ -29,7 +29,7 @@ use crate::query::running::{
     CancelledByOperator, QueryDescription, QueryOutcome, QueryProgress, QueryRegistration, QueryText,
 };
 use crate::query::stale::StaleRead;
-use crate::query::{QueryAdmission, QueryRequest, QueryScope};
+use crate::query::{ExcessSeries, QueryAdmission, QueryRequest, QueryScope};
 use crate::security::audit::CLIENT_CLOSED_REQUEST;
 
 /// The request header that selects how structured metadata is encoded in the response.
@@ -49,6 +49,7 @@ pub(super) struct QueryRequestContext {
     pub(super) progress: QueryProgress,
     encoding: LabelEncoding,
     cache: bool,
+    excess_series: ExcessSeries,
     stale: Option<Arc<StaleRead>>,
     pub(super) params: RequestParams,
     pub(super) now: i64,
@@ -63,6 +64,8 @@ impl QueryRequestContext {
     ) -> Result<(Self, QueryRegistration), RequestError> {
         let (principal, scope) = (caller_identity(&request)?, scope(admission, &request)?);
         let (encoding, cache) = (encoding(request.headers()), allows_cache(request.headers()));
+        let excess_series =
+            if is_from_drilldown(request.headers()) { ExcessSeries::Drop } else { ExcessSeries::Refuse };
         let in_path = decode_segment(request.uri().path()).is_ok_and(|path| path.contains(TENANT_LABEL));
         let params = RequestParams::from_request(request).await?;
         if in_path || params.any_value_contains(TENANT_LABEL) {
@@ -71,7 +74,7 @@ impl QueryRequestContext {
         let stale = stale::admit(admission.context(), kind, &principal, &scope, &params).await?;
         let registration = register(admission, kind, principal, &scope, &params);
         let (progress, now) = (registration.progress().clone(), admission.context().request_time());
-        Ok((Self { scope, progress, encoding, cache, stale, params, now }, registration))
+        Ok((Self { scope, progress, encoding, cache, excess_series, stale, params, now }, registration))
     }
 
     /// Returns the start and end time. `end` defaults to now, and `start` to `since` or `default` before the end.
@@ -103,6 +106,7 @@ impl QueryRequestContext {
             query,
             scope: scope.clone(),
             partial,
+            excess_series: self.excess_series,
             stale: self.stale.clone(),
             encoding: *encoding,
             explain,
@@ -194,6 +198,14 @@ pub(super) fn encoding(headers: &HeaderMap) -> LabelEncoding {
 fn allows_cache(headers: &HeaderMap) -> bool {
     let values = headers.get_all(header::CACHE_CONTROL).iter().filter_map(|value| value.to_str().ok());
     !values.flat_map(|value| value.split(',')).any(|directive| directive.trim().eq_ignore_ascii_case("no-cache"))
+}
+
+/// Returns true for a request of Grafana's Logs Drilldown, which breaks records down by any field and shows the warnings.
+fn is_from_drilldown(headers: &HeaderMap) -> bool {
+    let values = headers.get_all("x-query-tags").iter().filter_map(|value| value.to_str().ok());
+    values
+        .flat_map(|value| value.split(','))
+        .any(|tag| tag.trim().eq_ignore_ascii_case("source=grafana-lokiexplore-app"))
 }
 
 /// Returns the `query` parameter. A missing one is returned as empty, which the parser rejects.

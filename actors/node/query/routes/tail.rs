@@ -108,7 +108,7 @@ fn tail_request(
 ) -> Result<TailRequest, RequestError> {
     let logs = if params.has("q") {
         search::logs(params)?
-    } else if let LogQlExpr::Logs(logs) = plan::parse(query_text(params))? {
+    } else if let LogQlExpr::Logs(logs) = plan::parse_request(query_text(params))? {
         logs
     } else {
         return Err(RequestError::new(StatusCode::BAD_REQUEST, "a tail needs a log query, not a metric query"));

@@ -1,0 +1,105 @@
+//! Partitions of a metric query's series by hash, for a query whose series do not fit in memory together.
+
+use std::ops::Range;
+
+use millpond_base::limits::PARTITION_BUCKETS_MAX;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::ast::LabelGrouping;
+use crate::series::group_key;
+
+/// The number of hashes that partitions divide.
+pub const HASHES: u64 = 1 << 32;
+
+/// The series that one pass reads. Nodes that predate the cluster version `RECOVERY` reject a request that has it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SeriesPartition {
+    /// The labels to hash, if not all.
+    pub labels: Option<LabelGrouping>,
+    pub hashes: Range<u64>,
+    pub buckets: BucketUse,
+}
+
+/// What a pass does with the buckets, into which the low bits of the hash divide the series.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BucketUse {
+    #[default]
+    None,
+    /// Returns the [`BucketBounds`] of the series outside the partition, with this many buckets.
+    Bound(usize),
+    /// Reads only the buckets whose bits are set.
+    Only(#[serde(with = "serde_bytes")] Vec<u8>),
+}
+
+impl SeriesPartition {
+    pub(crate) fn is_valid(&self) -> bool {
+        let buckets = match &self.buckets {
+            BucketUse::None => 1,
+            BucketUse::Bound(buckets) => *buckets,
+            BucketUse::Only(bits) => bits.len() * 8,
+        };
+        buckets.is_power_of_two() && buckets <= PARTITION_BUCKETS_MAX
+    }
+
+    /// Returns the hash that places a series. `buffer` is scratch space.
+    #[inline]
+    pub(crate) fn hash(&self, key: &[u8], buffer: &mut Vec<u8>) -> u32 {
+        xxh3_64(self.labels.as_ref().map_or(key, |labels| group_key(labels, key, buffer))) as u32
+    }
+
+    #[inline]
+    pub(crate) fn contains(&self, hash: u32) -> bool {
+        let is_candidate = match &self.buckets {
+            BucketUse::Only(bits) => bits[(hash as usize / 8) & (bits.len() - 1)] >> (hash % 8) & 1 == 1,
+            BucketUse::None | BucketUse::Bound(_) => true,
+        };
+        is_candidate && self.hashes.contains(&hash.into())
+    }
+}
+
+/// For each bucket, a little-endian `f32` that the sum of none of its series exceeds. `topk` need not read a bucket whose bound is low.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BucketBounds(#[serde(with = "serde_bytes")] Vec<u8>);
+
+impl BucketBounds {
+    /// The bounds are empty unless the partition asks for them.
+    pub(crate) fn of(partition: Option<&SeriesPartition>) -> Self {
+        match partition.map(|partition| &partition.buckets) {
+            Some(BucketUse::Bound(buckets)) => Self(vec![0; buckets * size_of::<f32>()]),
+            Some(BucketUse::None | BucketUse::Only(_)) | None => Self::default(),
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.len()
+    }
+
+    #[inline]
+    pub(crate) fn add(&mut self, hash: u32, value: f64) {
+        let bounds = self.0.as_chunks_mut().0;
+        if let Some(bound) = bounds.get_mut(hash as usize & bounds.len().wrapping_sub(1)) {
+            raise(bound, value);
+        }
+    }
+
+    pub(crate) fn merge(&mut self, other: &Self) {
+        for (bound, more) in self.0.as_chunks_mut().0.iter_mut().zip(other.0.as_chunks().0) {
+            raise(bound, f32::from_le_bytes(*more).into());
+        }
+    }
+
+    /// Returns a bit for each bucket, which is set if its bound `suffices`.
+    pub(crate) fn select(&self, suffices: impl Fn(f64) -> bool) -> Vec<u8> {
+        let add_bit = |bits: u8, bound: &[u8; 4]| bits << 1 | u8::from(suffices(f32::from_le_bytes(*bound).into()));
+        self.0.as_chunks().0.chunks(8).map(|eight| eight.iter().rev().fold(0, add_bit)).collect()
+    }
+}
+
+/// Rounds up. A negative value may be another series', and NaN ranks last, so neither counts.
+#[inline]
+fn raise(bound: &mut [u8; 4], value: f64) {
+    let sum = (f64::from(f32::from_le_bytes(*bound)) + value.max(0.0)) as f32;
+    // Subnormal numbers are slow.
+    *bound = (sum.max(f32::MIN_POSITIVE).to_bits() + 1).min(f32::INFINITY.to_bits()).to_le_bytes();
+}

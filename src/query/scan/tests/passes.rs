@@ -1,0 +1,106 @@
+//! Metric queries whose series do not fit in memory together.
+
+use super::*;
+use crate::merge::{APPROXIMATE, MergeLimits, QueryResult};
+
+const SMALL: MergeLimits = MergeLimits { bytes: 60_000, series: 500, may_truncate: false, may_partition: true };
+
+/// Returns 3,000 records of 1,000 users and three routes, in two shards.
+fn shards() -> Vec<ShardFixture> {
+    let record = |n: usize| {
+        let took = if n.is_multiple_of(7) { -1.5 } else { 1e6 / (n * 1_237 % 3_001 + 1) as f64 };
+        let line = format!("user=u{} route=r{} took={took}", n * n % 1_999, n % 3);
+        TestRecord { shard: n / 1_500, stream: 0, timestamp: n as i64 % 40, line, level: None, seal: n % 701 == 700 }
+    };
+    let batches: Vec<Vec<_>> = (0..30).map(|batch| (100 * batch..100 * (batch + 1)).map(record).collect()).collect();
+    (0..2).map(|shard| world(shard, &batches[15 * shard as usize..][..15])).collect()
+}
+
+/// Returns an instant query and a range query.
+fn queries(text: &str) -> [Query; 2] {
+    let text = text.replace("COUNT", "count_over_time(LOGS [40ns])").replace("TOOK", "LOGS | unwrap took [40ns]");
+    let text = text.replace("LOGS", "{app=~`.+`} | logfmt");
+    let parameters = RangeParameters { start: 20, end: 60, step: Some(20), ..RangeParameters::default() };
+    [Query::instant(&text, 39).unwrap(), Query::range(&text, parameters).unwrap()]
+}
+
+/// Returns the result and the number of passes.
+fn run(shards: &[ShardFixture], query: &Query, limits: MergeLimits) -> (Result<QueryResult, QueryError>, usize) {
+    let (mut merger, mut passes) = (ResultMerger::with_limits(query.clone(), Some("t"), limits), 1);
+    loop {
+        let outcome = merger.requests().iter().enumerate().try_for_each(|(number, request)| {
+            shards.iter().try_for_each(|shard| {
+                let mut scan = ShardScan::new(&ShardRequest::decode(&request.encode())?, &shard.view)?;
+                while scan.step()? {}
+                merger.add(number, PartialResult::decode(&scan.finish().encode()?)?).map(drop)
+            })
+        });
+        match merger.end_pass(outcome) {
+            Ok(true) => passes += 1,
+            last => return (last.and_then(|_| merger.finish()), passes),
+        }
+    }
+}
+
+#[test]
+fn a_small_result_is_the_same_in_several_passes() {
+    let shards = shards();
+    for text in [
+        "topk(5, sum by (user) (COUNT))",
+        "sort_desc(topk(5, sum by (user) (rate(TOOK))))",
+        "bottomk(3, avg_over_time(TOOK) by (user))",
+        "topk by (route) (2, sum by (route, user) (sum_over_time(TOOK)))",
+        "count(sum by (user) (COUNT))",
+        "stddev by (route) (max_over_time(TOOK))",
+        "topk(1, count by (route) (sum by (route, user) (COUNT)))",
+        "topk(3, count by (user) (sum by (route, user) (COUNT)))",
+        "sum by (user) (sum_over_time(TOOK)) / sum by (user) (COUNT) > 20000",
+        "topk(3, sum by (user) (COUNT) / on () group_left sum(COUNT))",
+        "count(sum by (user) (COUNT) unless topk(9, max_over_time(TOOK) by (user))) or vector(0)",
+        "max(sum by (first) (label_replace(sum by (user) (COUNT), `first`, `$1`, `user`, `(..).*`)))",
+    ] {
+        for query in queries(text) {
+            let (found, passes) = run(&shards, &query, SMALL);
+            assert_eq!(found.expect(text).data, run(&shards, &query, MergeLimits::default()).0.unwrap().data, "{text}");
+            assert!(passes > 2, "{text}");
+        }
+    }
+}
+
+#[test]
+fn bounds_spare_a_top_list_most_passes() {
+    let passes = |op| run(&shards(), &queries(&format!("{op}(2, sum by (user) (sum_over_time(TOOK)))"))[0], SMALL).1;
+    assert!(2 * passes("topk") < passes("bottomk"), "{} and {}", passes("topk"), passes("bottomk"));
+}
+
+#[test]
+fn a_quantile_is_sketched_with_a_warning_only_if_its_values_do_not_fit() {
+    let [query, _] = queries("quantile_over_time(0.95, TOOK) by ()");
+    let [exact, sketched] =
+        [60_000, 20_000].map(|bytes| run(&shards(), &query, MergeLimits { bytes, ..SMALL }).0.unwrap());
+    assert!(exact.notices.is_empty() && sketched.notices == [APPROXIMATE]);
+    let (ResultData::Vector(_, exact), ResultData::Vector(_, sketched)) = (exact.data, sketched.data) else {
+        panic!("not vectors")
+    };
+    assert!((sketched[0].1 / exact[0].1 - 1.0).abs() < 0.004, "{sketched:?} and {exact:?}");
+}
+
+#[test]
+fn too_many_series_are_refused_or_cut_to_the_largest_with_a_warning() {
+    let (shards, [all, _]) = (shards(), queries("sum by (user) (sum_over_time(TOOK))"));
+    let top = run(&shards, &queries("topk(9, sum by (user) (sum_over_time(TOOK)))")[0], SMALL).0.unwrap();
+    for limits in [SMALL, MergeLimits::default()].map(|limits| MergeLimits { series: 9, ..limits }) {
+        assert_eq!(run(&shards, &all, limits).0, Err(QueryError::TooManySeries { max: 9 }));
+        let cut = run(&shards, &all, MergeLimits { may_truncate: true, ..limits }).0.unwrap();
+        assert!(cut.data == top.data && cut.notices[0].starts_with("maximum number of series (9)"), "{cut:?}");
+    }
+}
+
+#[test]
+fn a_query_is_refused_during_an_upgrade_or_if_one_series_is_too_large() {
+    let (shards, refused) = (shards(), Err(QueryError::Memory { max: SMALL.bytes }));
+    let limits = MergeLimits { may_partition: false, ..SMALL };
+    assert_eq!(run(&shards, &queries("count(COUNT)")[0], limits), (refused.clone(), 1));
+    let (found, passes) = run(&shards, &queries("rate_counter(LOGS | keep took | unwrap took [40ns])")[0], SMALL);
+    assert!(found == refused && passes < 25, "{found:?} after {passes} passes");
+}
