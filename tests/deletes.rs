@@ -34,7 +34,7 @@ const QUERIES: [&str; 3] = [
 /// The number of records of each kind that `store_records` stores.
 const EACH: usize = 40;
 
-fn form(pairs: &[(&str, &str)]) -> String {
+pub fn form(pairs: &[(&str, &str)]) -> String {
     form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish()
 }
 

@@ -18,6 +18,7 @@ const READS: &[(&str, &str)] = &[
     ("query count_over_time({app=`shop`}[1h]) --instant", "shop"),
     ("tail {app=`shop`} --since 1h", "paid"),
     ("labels", "app"),
+    ("stats --by app", "shop"),
     ("series {app=`shop`}", "shop"),
     ("queries list --json", "queries"),
     ("rules list", "Paid"),

@@ -1,6 +1,7 @@
 //! Queries from the client's side: cancellation, leaderless shards, many clients during ingest, and the search commands.
 
 pub mod stale;
+mod statistics;
 
 use std::process::Output;
 use std::time::Duration;

@@ -109,6 +109,7 @@ GET read /api/v1/search
 GET read /api/v1/search/export
 GET read /api/v1/search/patterns
 GET read /api/v1/search/fields
+GET read /api/v1/search/stats
 GET * /loki/api/v1/format_query?query={app=\"x\"}
 GET * /loki/api/v1/drilldown-limits
 GET * /loki/api/v1/status/buildinfo

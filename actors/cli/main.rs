@@ -25,7 +25,7 @@ use crate::commands::ingest::{agent, import, pipeline, send};
 use crate::commands::inspect::{doctor, health, status, tree};
 use crate::commands::kafka::{feed, group};
 use crate::commands::operate::{config, crash, node, rebalance, replication, shard, upgrade};
-use crate::commands::read::{fmt, labels, queries, query, search, series, tail, words};
+use crate::commands::read::{fmt, labels, queries, query, search, series, stats, tail, words};
 use crate::commands::security::{certs, key, tenant, token};
 use crate::commands::storage::{backup, delete, recover, restore, store, tier};
 use crate::commands::{format_error_chain, is_closed_pipe, rules, serve};
@@ -57,6 +57,7 @@ enum Command {
     Agent(agent::Args),
     Import(import::Args),
     Search(search::Args),
+    Stats(stats::Args),
     Query(query::Args),
     Tail(tail::Args),
     Labels(labels::Args),
@@ -145,6 +146,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Query(args) => query::run(args).await,
         Command::Tail(args) => tail::run(args).await,
         Command::Labels(args) => labels::run(args).await,
+        Command::Stats(args) => stats::run(args).await,
         Command::Series(args) => series::run(args).await,
         Command::Fmt(args) => fmt::run(args),
         Command::Rules(command) => rules::run(command).await.map(success),

@@ -19,11 +19,13 @@ pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(65);
 pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node that has answered before is left for the next one if it takes this long, and ten times as long as it ever has.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longer parameters are sent as a form, because a URL has at most 64 KiB.
+const URL_QUERY_BYTES_MAX: usize = 60_000;
 /// The exit codes for `--fail-empty`, which match grep's.
 const NOTHING_FOUND: u8 = 1;
 const FAILED: u8 = 2;
 
-/// A GET request to a query route.
+/// A request to a query route.
 pub(crate) struct QueryRequest<'a> {
     pub(crate) path: &'a str,
     pub(crate) pairs: &'a [(&'a str, &'a str)],
@@ -74,11 +76,18 @@ impl QueryClient {
 
     /// Returns the first successful response.
     pub(crate) async fn get(&mut self, request: &QueryRequest<'_>) -> Result<HttpResponse> {
-        let pairs: Vec<_> = request.pairs.iter().copied().chain(self.is_stale.then_some(("stale", "true"))).collect();
+        let form = Some(url_query(request.pairs)).filter(|query| query.len() > URL_QUERY_BYTES_MAX);
+        let in_url = request.pairs.iter().copied().filter(|_| form.is_none());
+        let pairs: Vec<_> = in_url.chain(self.is_stale.then_some(("stale", "true"))).collect();
         let path = format!("{}{}", request.path, url_query(&pairs));
         let mut headers = vec![("x-loki-response-encoding-flags", "categorize-labels")];
         headers.extend(request.tenant.or(self.tenant.as_deref()).map(|tenant| ("x-scope-orgid", tenant)));
-        let request = &Request { headers: &headers, query: request.text, ..Request::get(&path) };
+        let mut read = Request::get(&path);
+        if let Some(form) = form {
+            headers.push(("content-type", "application/x-www-form-urlencoded"));
+            (read.method, read.body) = (hyper::Method::POST, Bytes::from(form).slice(1..));
+        }
+        let request = &Request { headers: &headers, query: request.text, ..read };
         let Self { cluster, slowest, .. } = &*self;
         let first = cluster.node();
         let attempt = |node| async move {

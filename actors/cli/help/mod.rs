@@ -20,7 +20,7 @@ const HANGING_INDENT: usize = 4;
 pub(crate) const HEADINGS: [(&str, &[&str]); 10] = [
     ("Serve", &["serve"]),
     ("Ingest", &["send", "agent", "import", "pipeline"]),
-    ("Read", &["search", "query", "tail", "labels", "series", "fmt", "queries"]),
+    ("Read", &["search", "stats", "query", "tail", "labels", "series", "fmt", "queries"]),
     ("Rules", &["rules"]),
     ("Kafka", &["feed", "group"]),
     ("Inspect", &["status", "doctor", "health", "tree"]),

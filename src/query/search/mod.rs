@@ -4,8 +4,10 @@
 //! [`SearchExpr`], and [`crate::pipeline`] runs that on the columns of a block. `page` has the cursor and the formats of paged results.
 
 pub mod ast;
+mod measure;
 pub mod page;
 mod parser;
+pub mod stats;
 #[cfg(test)]
 mod tests;
 

@@ -179,7 +179,7 @@ fn keys_of(record: &ResultRecord) -> BTreeMap<Cow<'_, str>, Cow<'_, str>> {
     keys.map(|(name, value)| (visible_name(&record.labels, &name).into_owned().into(), value)).collect()
 }
 
-fn csv_row<'a>(cells: impl Iterator<Item = Cow<'a, str>>) -> String {
+pub(super) fn csv_row<'a>(cells: impl Iterator<Item = Cow<'a, str>>) -> String {
     cells.map(|cell| csv_cell(&cell)).collect::<Vec<_>>().join(",") + "\r\n"
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod range;
 pub(crate) mod records;
 pub(crate) mod search;
 pub(crate) mod series;
+pub(crate) mod stats;
 pub(crate) mod tail;
 pub(crate) mod time_input;
 pub(crate) mod words;

@@ -6,7 +6,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, Command};
 
 /// The commands that take a plain search.
-const COMMANDS: [&str; 2] = ["search", "tail"];
+const COMMANDS: [&str; 3] = ["search", "stats", "tail"];
 
 /// Puts a space before each `-word` of a search, so that `clap` takes it as a value. Otherwise `-health` would be read as `-h`.
 ///

@@ -9,6 +9,7 @@ mod request;
 pub mod running;
 mod search;
 mod stale;
+mod stats;
 mod streaming;
 mod tail;
 

@@ -24,6 +24,7 @@ pub(super) fn routes(admission: QueryAdmission) -> Routes {
         .get_or_post("/api/v1/search", RequiredAccess::READ, records)
         .get_or_post("/api/v1/search/patterns", RequiredAccess::READ, patterns)
         .get_or_post("/api/v1/search/fields", RequiredAccess::READ, fields)
+        .get_or_post("/api/v1/search/stats", RequiredAccess::READ, super::stats::stats)
         .build()
 }
 
@@ -34,7 +35,7 @@ pub(super) fn logs(params: &RequestParams) -> Result<LogExpr, QueryError> {
             Err(QueryError::parameter("q", text, "either q for a plain search or query for LogQL, not both"))
         }
         (text, None) => search::log_query(text.unwrap_or("")),
-        (None, Some(text)) => match plan::parse(text)? {
+        (None, Some(text)) => match plan::parse_request(text)? {
             LogQlExpr::Logs(logs) => Ok(logs),
             LogQlExpr::Metric(_) => Err(QueryError::parameter("query", text, "a log query, not a metric query")),
         },
@@ -45,7 +46,7 @@ fn parse_time(name: &str, text: &str) -> Result<i64, QueryError> {
     timestamp::parse(text).ok_or_else(|| QueryError::parameter(name, text, "RFC 3339, or Unix time in s, ms, us or ns"))
 }
 
-fn range(context: &QueryRequestContext) -> Result<(i64, i64), QueryError> {
+pub(super) fn range(context: &QueryRequestContext) -> Result<(i64, i64), QueryError> {
     let (start, end) = context.range_with(RANGE_DEFAULT, parse_time)?;
     if end < start { Err(QueryError::parameter("end", end, "a time at or after start")) } else { Ok((start, end)) }
 }

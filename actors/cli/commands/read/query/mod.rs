@@ -158,7 +158,7 @@ fn suggest_search(error: Error, query: &str) -> Error {
 /// Runs the query and prints the result. Returns true if anything was found.
 async fn query_and_print(args: &Args) -> Result<bool> {
     // A query that does not parse is sent anyway, because the node may be newer.
-    let parsed = parser::parse(&args.query);
+    let parsed = parser::parse_request(&args.query);
     let range = args.check(matches!(parsed, Ok(LogQlExpr::Metric(_)))).unwrap_or_else(|error| error.exit());
     let is_log_query = matches!(parsed, Ok(LogQlExpr::Logs(_)));
     if is_log_query && args.output == Some(OutputFormat::Chart) {

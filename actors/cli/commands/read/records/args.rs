@@ -114,7 +114,7 @@ impl RecordArgs {
 /// Returns true if the records of `filter` may have other labels than their streams.
 fn changes_labels(filter: &RecordFilter) -> bool {
     let RecordFilter::LogQl(text) = filter else { return false };
-    let Ok(LogQlExpr::Logs(logs)) = parser::parse(text) else { return false };
+    let Ok(LogQlExpr::Logs(logs)) = parser::parse_request(text) else { return false };
     let changes = |stage: &PipelineStage| {
         matches!(stage, PipelineStage::Drop(_) | PipelineStage::Keep(_) | PipelineStage::LabelFormat(_))
     };

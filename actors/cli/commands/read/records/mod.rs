@@ -138,7 +138,7 @@ pub(super) fn report_cut(printed: u64, direction: Direction, rest: &str) {
     );
 }
 
-/// Prints the warnings of a response, each of which names a missing shard and the cause.
+/// Prints the warnings of a response, such as a missing shard and its cause.
 pub(super) fn report_partial<'w>(warnings: impl IntoIterator<Item = &'w String>) {
     for warning in warnings {
         eprintln!("{warning}");

@@ -1,0 +1,258 @@
+//! A table of statistics about a search, computed by a sequence of metric queries.
+//!
+//! The first one ranks the groups over the whole time range. Each further one computes a measure for the chosen groups.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use millpond_base::label::Labels;
+use millpond_base::limits::{PAGE_BYTES_MAX, STATS_GROUPS, STATS_MEASURES_MAX, STEPS_MAX};
+use millpond_base::time::to_rfc3339;
+use serde::{Deserialize, Serialize};
+
+use super::measure::{Measure, aggregate, filter, unaliased};
+use super::page::csv_row;
+use crate::ast::{AggregateOp, LabelMatchOp, LogExpr, PipelineStage};
+use crate::error::QueryError;
+use crate::evaluate::Series;
+use crate::merge::{QueryResult, ResultData};
+use crate::overview::field_counts::parse_names;
+use crate::overview::parse_limit;
+use crate::partial::ITEM_BYTES;
+use crate::plan::{EvalPoints, MetricQuery, Query};
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StatsParameters<'a> {
+    pub start: i64,
+    pub end: i64,
+    pub step: Option<i64>,
+    /// Comma-separated lists.
+    pub by: &'a str,
+    pub measures: &'a str,
+    /// The measure that ranks the groups, if not the first.
+    pub sort: Option<&'a str>,
+    pub ascending: bool,
+    pub limit: Option<u64>,
+}
+
+/// The response. Its field names are part of the API.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct StatsTable {
+    pub by: Vec<String>,
+    pub measures: Vec<String>,
+    pub rows: Vec<StatsRow>,
+    /// Whether there are more groups than the limit.
+    pub truncated: bool,
+    pub partial: bool,
+    pub warnings: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StatsRow {
+    /// The start of the interval, if there is a step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time: Option<String>,
+    pub group: Vec<String>,
+    pub values: Vec<Option<f64>>,
+}
+
+impl StatsTable {
+    pub fn titles(&self) -> impl Iterator<Item = &str> {
+        let time = self.rows.first().and_then(|row| row.time.as_ref()).map(|_| "time");
+        time.into_iter().chain(self.by.iter().chain(&self.measures).map(String::as_str))
+    }
+
+    pub fn to_csv(&self) -> String {
+        let rows = self.rows.iter().map(|StatsRow { time, group, values }| {
+            let values = values.iter().map(|value| value.map(|value| value.to_string()).unwrap_or_default().into());
+            csv_row(time.iter().chain(group).map(Cow::from).chain(values))
+        });
+        [csv_row(self.titles().map(Cow::from))].into_iter().chain(rows).collect()
+    }
+}
+
+#[derive(Debug)]
+pub struct StatsPlan {
+    logs: LogExpr,
+    measures: Vec<Measure>,
+    /// The last nanosecond of the range, and of each interval. Their steps are the windows.
+    whole: EvalPoints,
+    intervals: Option<EvalPoints>,
+    ascending: bool,
+    limit: usize,
+    /// The positions of the measures to query, the next one last.
+    pending: Vec<usize>,
+    /// The rank of each chosen group, after the first query.
+    ranks: Option<BTreeMap<Labels, usize>>,
+    /// By interval and rank.
+    rows: BTreeMap<(u32, usize), StatsRow>,
+    bytes: usize,
+    table: StatsTable,
+}
+
+/// Returns the intervals that cover a range. They start at multiples of `step`.
+fn intervals(start: i64, end: i64, step: i64) -> Result<EvalPoints, QueryError> {
+    let covering = || {
+        let first = start.checked_sub(start.checked_rem_euclid(step).filter(|_| step > 0)?)?;
+        let count = u32::try_from((end.checked_sub(first)? - 1) / step + 1).ok()?;
+        step.checked_mul(count.into())?;
+        Some(EvalPoints { start: first.checked_add(step - 1)?, step, count }).filter(EvalPoints::is_valid)
+    };
+    let expected = format!("a positive duration that divides the time range into at most {STEPS_MAX} intervals");
+    covering().ok_or_else(|| QueryError::parameter("step", format!("{}s", step as f64 / 1e9), &expected))
+}
+
+impl StatsPlan {
+    pub fn new(mut logs: LogExpr, parameters: StatsParameters<'_>) -> Result<Self, QueryError> {
+        let StatsParameters { start, end, step, by, measures, sort, ascending, limit } = parameters;
+        if let Some(names) = [by, measures].into_iter().find(|names| !names.is_ascii()) {
+            return Err(QueryError::parameter(
+                "name",
+                names,
+                "ASCII, because queries cannot tell other letters apart in names",
+            ));
+        }
+        let length = end.checked_sub(start).filter(|length| *length > 0);
+        let length =
+            length.ok_or_else(|| QueryError::parameter("end", end, "a time after start, by at most 292 years"))?;
+        let intervals = step.map(|step| intervals(start, end, step)).transpose()?;
+        let (last, length) = intervals.map_or((end - 1, length), |all| (all.end(), all.step * i64::from(all.count)));
+        let mut titles: Vec<String> =
+            measures.split(',').map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()).collect();
+        if titles.is_empty() {
+            titles.push("count".to_owned());
+        } else if titles.len() > STATS_MEASURES_MAX {
+            return Err(QueryError::parameter("measures", measures, &format!("at most {STATS_MEASURES_MAX} of them")));
+        }
+        let measures: Vec<_> = titles.iter().map(|title| Measure::parse(title)).collect::<Result<_, _>>()?;
+        let sort = sort.unwrap_or(&titles[0]);
+        let unknown = || QueryError::parameter("sort", sort, &format!("one of the measures: {}", titles.join(", ")));
+        let (by, sort) = (parse_names("by", by)?, titles.iter().position(|title| title == sort).ok_or_else(unknown)?);
+        let by: Vec<_> = by.iter().map(|name| unaliased(name)).collect();
+        if !logs.stages.iter().any(|stage| {
+            matches!(stage, PipelineStage::Json(_) | PipelineStage::Logfmt { .. } | PipelineStage::Extract)
+        }) && (!by.is_empty() || measures != [Measure::Count])
+        {
+            logs.stages.push(PipelineStage::Extract);
+        }
+        let mut plan = Self {
+            logs,
+            whole: EvalPoints { start: last, step: length, count: 1 },
+            intervals,
+            ascending,
+            limit: parse_limit("limit", limit, STATS_GROUPS)? as usize,
+            pending: (0..measures.len()).collect(),
+            measures,
+            ranks: None,
+            rows: BTreeMap::new(),
+            bytes: 0,
+            table: StatsTable { by, measures: titles, ..StatsTable::default() },
+        };
+        if plan.table.by.is_empty() {
+            let all = Labels::new::<&str, &str>([]);
+            (0..intervals.map_or(1, |all| all.count)).try_for_each(|point| plan.row(point, 0, &all).map(drop))?;
+            plan.ranks = Some([(all, 0)].into());
+        } else {
+            plan.pending.retain(|measure| *measure != sort || intervals.is_some());
+            plan.pending.push(sort);
+        }
+        Ok(plan)
+    }
+
+    /// Returns the next query, whose outcome [`StatsPlan::add`] needs. It must run without a limit of series.
+    pub fn query(&self) -> Option<Query> {
+        let intervals = self.intervals.filter(|_| self.ranks.is_some());
+        let points = intervals.unwrap_or(self.whole);
+        let mut expr = self.measures[*self.pending.last()?].expr(self.logs.clone(), &self.table.by, points.step);
+        if self.ranks.is_none() {
+            let (select, sort) = if self.ascending {
+                (AggregateOp::Bottomk, AggregateOp::Sort)
+            } else {
+                (AggregateOp::Topk, AggregateOp::SortDesc)
+            };
+            expr = aggregate(sort, None, &[], aggregate(select, Some(self.limit as u32 + 1), &[], expr));
+        }
+        Some(Query::Metric(MetricQuery { expr, points, instant: intervals.is_none() }))
+    }
+
+    pub fn add(&mut self, outcome: Result<QueryResult, QueryError>) -> Result<(), QueryError> {
+        let measure = *self.pending.last().expect("a query was returned");
+        if matches!(outcome, Err(QueryError::Pipeline { .. })) && self.measures[measure].skip_errors() {
+            let title = &self.table.measures[measure];
+            self.table.warnings.insert(format!(
+                "{title} leaves out values that it cannot read; for 15ms or 2KB, write duration(NAME) or bytes(NAME) for the name"
+            ));
+            return Ok(());
+        }
+        let result = outcome?;
+        self.pending.pop();
+        self.table.warnings.extend(result.warnings());
+        self.table.partial |= !result.missing.is_empty();
+        let series = match result.data {
+            ResultData::Matrix(_, series) => series,
+            ResultData::Vector(_, values) => {
+                values.into_iter().map(|(labels, value)| Series { labels, points: vec![(0, value)] }).collect()
+            }
+            ResultData::Records(_)
+            | ResultData::Scalar(..)
+            | ResultData::Texts(_)
+            | ResultData::Series(_)
+            | ResultData::Overview(_) => {
+                unreachable!("a measure is a vector")
+            }
+        };
+        if self.ranks.is_none() {
+            self.choose_groups(&series, self.measures[measure] == Measure::Count);
+            if self.intervals.is_some() {
+                return Ok(());
+            }
+        }
+        for Series { labels, points } in series {
+            let Some(rank) = self.ranks.as_ref().and_then(|ranks| ranks.get(&labels).copied()) else { continue };
+            for (point, value) in points {
+                self.row(point, rank, &labels)?.values[measure] = Some(value).filter(|value| value.is_finite());
+            }
+        }
+        Ok(())
+    }
+
+    /// Unless these are all groups, the further queries read only the records with their values.
+    fn choose_groups(&mut self, ranked: &[Series], has_every_record: bool) {
+        self.table.truncated = ranked.len() > self.limit;
+        let ranks: BTreeMap<_, _> =
+            ranked.iter().take(self.limit).map(|series| series.labels.clone()).zip(0..).collect();
+        for name in self.table.by.iter().filter(|_| self.table.truncated || !has_every_record) {
+            let values: BTreeSet<_> =
+                ranks.keys().map(|labels| regex_syntax::escape(labels.get(name).unwrap_or(""))).collect();
+            self.logs.stages.push(PipelineStage::Labels(filter(
+                name,
+                LabelMatchOp::Matches,
+                Vec::from_iter(values).join("|"),
+            )));
+        }
+        self.pending.retain(|_| !ranks.is_empty());
+        self.ranks = Some(ranks);
+    }
+
+    fn row(&mut self, point: u32, rank: usize, labels: &Labels) -> Result<&mut StatsRow, QueryError> {
+        let row = self.rows.entry((point, rank)).or_insert_with(|| {
+            let group: Vec<_> = self.table.by.iter().map(|name| labels.get(name).unwrap_or("").to_owned()).collect();
+            let values: Vec<_> = self.measures.iter().map(Measure::of_nothing).collect();
+            self.bytes += ITEM_BYTES
+                + size_of_val(&*values)
+                + size_of_val(&*group)
+                + group.iter().map(String::len).sum::<usize>();
+            StatsRow {
+                time: self.intervals.map(|all| to_rfc3339(all.at(point) - (all.step - 1)).to_string()),
+                group,
+                values,
+            }
+        });
+        let expected = "fewer groups or a longer step, because the table is too large";
+        if self.bytes > PAGE_BYTES_MAX { Err(QueryError::parameter("limit", self.limit, expected)) } else { Ok(row) }
+    }
+
+    pub fn finish(self) -> StatsTable {
+        StatsTable { rows: self.rows.into_values().collect(), ..self.table }
+    }
+}

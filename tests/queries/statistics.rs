@@ -1,0 +1,109 @@
+//! `millpond stats`, queries that need several passes, and the limits that dashboards meet.
+
+use serde_json::Value;
+
+use crate::deletes::form;
+use crate::harness::{TestCluster, metric};
+
+const API: &str = r#"{service_name="api"}"#;
+
+/// Returns the CSV and standard error of `millpond stats`.
+async fn stats(world: &TestCluster, arguments: &str) -> (String, String) {
+    let command = format!("stats {arguments} -o csv --node {}", world.url(1));
+    let output = world.command(&command.split(' ').collect::<Vec<_>>()).await;
+    (String::from_utf8(output.stdout).unwrap().replace("\r\n", "|"), String::from_utf8(output.stderr).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stats_measure_the_ranked_groups_and_say_what_they_leave_out() {
+    let mut world = TestCluster::prepare_single(2);
+    world.start_all().await;
+    let lines = [
+        "route=/a.* user=ann ms=10 took=1s",
+        "route=/a.* user=bob ms=30 took=500ms",
+        r#"{"route":"/a.*","user":"ann","ms":20}"#,
+        r#"route="=1+1" user=ann ms=100"#,
+        r#"route="=1+1" ms=slow"#,
+        "healthz ms=NaN",
+    ];
+    world.store(1, API, &lines.map(String::from)).await;
+    for (arguments, table, note) in [
+        ("-healthz", "count|5|", ""),
+        ("absent --measure count,avg(ms)", "count,avg(ms)|0,|", ""),
+        ("--by route --measure count,distinct(user)", "route,count,distinct(user)|/a.*,3,2|'=1+1,2,1|,1,0|", ""),
+        (
+            "--by route --measure count,p50(ms),sum(ms) --limit 1",
+            "route,count,p50(ms),sum(ms)|/a.*,3,20,60|",
+            "more groups than",
+        ),
+        (
+            "--by route --measure count,max(ms) --sort max(ms)",
+            "route,count,max(ms)|'=1+1,2,100|/a.*,3,30|",
+            "max(ms) leaves out",
+        ),
+        (
+            "--by route,user --measure min(duration(took)) --ascending",
+            "route,user,min(duration(took))|/a.*,bob,0.5|/a.*,ann,1|",
+            "",
+        ),
+        ("user:ann --by user --step 36500d", "time,user,count|1970-01-01T00:00:00Z,ann,3|", ""),
+        ("--measure median(ms)", "", "expected count, or distinct"),
+        ("--by service --measure p50(ms)", "service_name,p50(ms)|api,25|", "leaves out"),
+        ("{service_name=`api`}|decolorize --by user --limit 1", "user,count|ann,3|", "more groups"),
+        ("--by имя", "", "expected ASCII"),
+        ("--step 1ms", "", "at most 11000 intervals"),
+    ] {
+        let (found, notes) = stats(&world, arguments).await;
+        assert!(
+            found == table && notes.contains(note) && notes.is_empty() == note.is_empty(),
+            "{arguments}: {found}\n{notes}"
+        );
+    }
+    let cut = world.get(1, "/api/v1/search/stats?by=route&limit=1&format=csv").await;
+    assert_eq!(cut.headers["x-millpond-warning"], "there are more groups than the limit");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_nodes_rank_and_count_more_series_than_fit_in_a_query() {
+    let mut world = TestCluster::prepare_shards(3, 3, "", "");
+    world.start_all().await;
+    // Long values make few records take 80 MB as series.
+    let user = |n: usize| format!("u{n} {}", "padding ".repeat(250));
+    for first in (0..40_000).step_by(2_000) {
+        world
+            .store(1, API, &(first..first + 2_000).map(|n| format!("user={:?} ms={n}", user(n))).collect::<Vec<_>>())
+            .await;
+    }
+    assert_eq!(stats(&world, "--measure distinct(user)").await, ("distinct(user)|40000|".to_owned(), String::new()));
+    let (top, notes) = stats(&world, "--by user --measure sum(ms),count --limit 1").await;
+    assert_eq!(top, format!("user,sum(ms),count|{},39999,1|", user(39_999)), "{notes}");
+    assert!(metric(&world, 1, "millpond_query_extra_passes_total").await >= 4);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_dashboard_queries_run_and_only_drilldown_gets_a_part_of_too_many_series() {
+    let mut world = TestCluster::prepare_shards(1, 1, "[limits]\nquery_series_max = 600\n", "");
+    world.start_all().await;
+    world.store(1, API, &(0..700).map(|n| format!("user=u{n}")).collect::<Vec<_>>()).await;
+    let path = |query: &str| format!("/loki/api/v1/query_range?step=1h&{}", form(&[("query", query)]));
+    let pods: String = (0..600).map(|n| format!("|checkout-service-7d9f8c6b5-{n:05}")).collect();
+    let (pods, words) = (format!("{{service_name=~`api{pods}`}}"), API.to_owned() + &" !~ `(?i)noise`".repeat(17));
+    for query in [&pods, &words, &vec![format!("rate({API}[1h])"); 5].join("+")] {
+        let response = world.get(1, &path(query)).await;
+        assert!(response.status == 200 && response.text().contains("\"api\""), "{}", response.text());
+    }
+    let hosts: String = (0..3_000).map(|n| format!(r"|ip-{n}\.ec2\.internal")).collect();
+    assert_eq!(stats(&world, &format!("{{service_name=~`api{hosts}`}}")).await.0, "count|700|");
+    // An older build could not parse the stored request.
+    let refused = world.run_failing(&["delete", &words, "--since", "1h", "--yes", "--node", &world.url(1)]).await;
+    assert!(refused.contains("at most 16"), "{refused}");
+
+    let users = path(&format!("sum by (user) (count_over_time({API} | logfmt [1h]))"));
+    assert!(world.get(1, &users).await.text().starts_with("maximum number of series (600)"));
+    let tags = [("x-query-tags", "Source=grafana-lokiexplore-app")];
+    let response =
+        world.client.request(hyper::Method::GET, &(world.url(1) + &users), &tags, Default::default()).await.unwrap();
+    let body: Value = serde_json::from_slice(&response.body).unwrap();
+    assert_eq!(body["data"]["result"].as_array().unwrap().len(), 600);
+    assert!(body["warnings"][0].as_str().unwrap().starts_with("maximum number of series (600)"));
+}
