@@ -21,6 +21,10 @@ type Key =
   | "by"
   | "fn"
   | "of"
+  | "measures"
+  | "step"
+  | "sort"
+  | "ascending"
   | "selection"
   | "rule"
   | "since";

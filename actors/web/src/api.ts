@@ -69,12 +69,20 @@ const readPath = (path: string) => (address.value.stale ? `${path}?stale=true` :
 /** A stale search does without the shards that the node lacks, and names them. An export cannot, so it fails instead. */
 const partialIfStale = (): Parameters => ({ partial: address.value.stale && "true" });
 
-async function resultOf<T>(response: Response): Promise<T> {
-  const result: T & { warnings?: string[] } = await response.json();
+/** The other warnings of the results on the page. A result is gone once its signal is aborted. */
+export const caveats = new Store<{ text: string; signal: AbortSignal }[]>([]);
+
+async function resultOf<T>(response: Response, signal: AbortSignal): Promise<T> {
+  const result: T & { warnings?: string[]; partial?: boolean } = await response.json();
   const notice = response.headers.get("x-millpond-stale");
+  const warnings = result.warnings?.filter((warning) => warning !== notice) ?? [];
   if (notice) {
-    const missing = result.warnings?.filter((warning) => warning !== notice) ?? [];
+    const missing = result.partial ? warnings : [];
     staleness.set({ notice, missing: [...new Set([...staleness.value.missing, ...missing])] });
+  }
+  if (warnings.length > 0 && !result.partial && !signal.aborted) {
+    caveats.set([...caveats.value, ...warnings.map((text) => ({ text, signal }))]);
+    signal.addEventListener("abort", () => caveats.set(caveats.value.filter((one) => one.signal !== signal)));
   }
   return result;
 }
@@ -85,7 +93,7 @@ export const lokiRequest = <T>(route: string, parameters: Parameters, signal: Ab
     method: "POST",
     body: form({ ...parameters, ...partialIfStale() }),
     signal,
-  }).then(resultOf<T>);
+  }).then((response) => resultOf<T>(response, signal));
 
 /** The empty search is sent as LogQL, which also works during an upgrade from a version without plain search. */
 export const queryParameter = ({ text, plain, query }: SearchRequest): Parameters =>
@@ -110,7 +118,7 @@ export const searchRequest = async <T>(
   search: SearchRequest,
   parameters: Parameters,
   signal: AbortSignal,
-): Promise<T> => resultOf(await searchResponse(path, search, { ...parameters, ...partialIfStale() }, signal));
+): Promise<T> => resultOf(await searchResponse(path, search, { ...parameters, ...partialIfStale() }, signal), signal);
 
 export const base64url = (bytes: string): string =>
   btoa(bytes).replace(/=/g, "").replace(/\+/g, "-").replace(/\//g, "_");

@@ -1,3 +1,4 @@
+import { readFileSync } from "node:fs";
 import { expect, type Locator, type Page } from "@playwright/test";
 import { sourceOf } from "../src/search/metric";
 import { formatRange } from "../src/search/range";
@@ -41,6 +42,22 @@ test.describe("in a shop with an incident", () => {
     );
   });
   test.afterAll(() => nodes.end());
+
+  test("the table measures groups, sorts them, warns of unread values and is saved as CSV", async ({ page }) => {
+    await page.goto(search(nodes, { q: "service:api", range, show: "table", by: "zone", measures: "count,max(took)" }));
+    await expect(page.getByText("max(took) leaves out values")).toBeVisible();
+    await page.getByLabel("Measures").fill("count, max(duration(took))");
+    await button(page, "Apply").click();
+    await expect(rows(page).locator("td")).toHaveText(["us", "250", "0.04", "eu", "110", "2.299"]);
+    await expect(page.getByText("leaves out values")).toBeHidden();
+    await button(page, "max(duration(took))").click();
+    await expect(rows(page)).toContainText(["eu", "us"]);
+    await expectAccessible(page);
+    const [file] = await Promise.all([page.waitForEvent("download"), button(page, "Save CSV").click()]);
+    expect(readFileSync(await file.path(), "utf8")).toBe(
+      "zone,count,max(duration(took))\r\neu,110,2.299\r\nus,250,0.04\r\n",
+    );
+  });
 
   test("the first screen names the failing service and its message, each one click from its lines", async ({
     page,

@@ -34,6 +34,12 @@ interface Progress {
 const isTransient = (error: unknown) =>
   !(error instanceof ApiError) || [0, 408, 429].includes(error.status) || error.status >= 500;
 
+export function saveFile(contents: Blob, name: string): void {
+  const href = URL.createObjectURL(contents);
+  Object.assign(document.createElement("a"), { href, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(href), SAVE_MS);
+}
+
 export class Download extends Store<Progress> {
   readonly name: string;
   private readonly request = new AbortController();
@@ -129,9 +135,7 @@ export class Download extends Store<Progress> {
   }
 
   private save(): void {
-    const href = URL.createObjectURL(new Blob(this.pages.splice(0), { type: FORMATS[this.format].type }));
-    Object.assign(document.createElement("a"), { href, download: this.name }).click();
-    setTimeout(() => URL.revokeObjectURL(href), SAVE_MS);
+    saveFile(new Blob(this.pages.splice(0), { type: FORMATS[this.format].type }), this.name);
     this.update({ status: "saved" });
     this.cancel();
   }

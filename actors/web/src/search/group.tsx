@@ -8,7 +8,7 @@ import { MS } from "../time";
 import { copy, ErrorMessage } from "../ui/notice";
 import { useRequest } from "../ui/request";
 import { NothingFound } from "./empty";
-import { type Catalog, evaluateGrouping, fetchCatalog, FUNCTIONS, type Grouping } from "./grouping";
+import { type Catalog, evaluateGrouping, fetchCatalog, FUNCTIONS, type Grouping, UNGROUPED } from "./grouping";
 import { linesOf, refined } from "./links";
 import { withCondition, withKeys } from "./metric";
 import type { Range } from "./range";
@@ -17,8 +17,6 @@ import { withValue } from "./refine";
 import { type NamedSeries, SeriesChart } from "./series";
 import { brief, truncate, visible } from "./text";
 
-/** The `by` parameter for a single series. An empty parameter means the default, and no field has this name. */
-const UNGROUPED = "-";
 const STEP_UNITS = Object.entries({ d: 86_400_000n, h: 3_600_000n, m: 60_000n, s: 1000n });
 
 function formatStep(step: bigint): string {
@@ -113,7 +111,7 @@ function Result({ search, catalog, grouping }: { search: SearchRequest; catalog:
 export function GroupChart({ search, fail }: ResultProps) {
   const { by = "service_name", of = "", fn } = useStore(address);
   const grouping: Grouping = {
-    by: by === UNGROUPED ? "" : asName(by),
+    by: by === UNGROUPED ? "" : asName(by.replace(/\s*,.*/, "")),
     of: asName(of),
     fn: FUNCTIONS.find((known) => known === fn) ?? "p95",
   };

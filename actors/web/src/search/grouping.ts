@@ -11,6 +11,8 @@ import { COLOURS, type NamedSeries } from "./series";
 import { evaluateOnce, evaluateSlots, type Metric, slotsOf } from "./slots";
 
 const SLOTS_MAX = 100;
+/** The `by` parameter for a single series. An empty parameter means the default, and no field has this name. */
+export const UNGROUPED = "-";
 
 export const FUNCTIONS = ["p50", "p95", "p99", "avg", "min", "max", "sum"] as const;
 export type Fn = (typeof FUNCTIONS)[number];

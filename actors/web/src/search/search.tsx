@@ -3,9 +3,10 @@
 import type { FunctionComponent } from "preact";
 import { useLayoutEffect, useMemo, useState } from "preact/hooks";
 import { address, go, href, Link, replace } from "../address";
-import { ApiError, messageOf } from "../api";
+import { ApiError, caveats, messageOf } from "../api";
 import { session } from "../session";
 import { order, zone } from "../settings";
+import { useStore } from "../store";
 import { useKeys } from "../ui/keys";
 import { ErrorMessage } from "../ui/notice";
 import { Chart } from "./chart";
@@ -19,6 +20,7 @@ import { Patterns } from "./patterns";
 import { DEFAULT_RANGE, parseRange, present, RANGE_FORMS } from "./range";
 import { type ResultProps, searchOf } from "./records";
 import { StaleOffer, StaleWarning } from "./stale";
+import { Stats } from "./stats";
 import { Tail } from "./tail";
 import { Timeline } from "./timeline";
 import { type Tab, tabOf, Toolbar } from "./toolbar";
@@ -33,9 +35,18 @@ const VIEWS: Record<Tab, FunctionComponent<ResultProps>> = {
     </>
   ),
   chart: GroupChart,
+  table: Stats,
   timeline: Timeline,
   tail: Tail,
 };
+
+const Caveats = () => (
+  <>
+    {[...new Set(useStore(caveats).map(({ text }) => text))].map((text) => (
+      <p class="bar warn">{text}</p>
+    ))}
+  </>
+);
 
 export function Search() {
   const { q = "", range: typed = DEFAULT_RANGE, order: end = order.value, tenant, tail, stale } = address.value;
@@ -75,6 +86,7 @@ export function Search() {
       )}
       {tail && metric && <p class="bar warn">Live tail works only with log queries. This metric query was run once.</p>}
       <ErrorMessage why={errorText} />
+      <Caveats />
       {stale && (metric || !tail) ? <StaleWarning search={search} /> : <StaleOffer error={error} />}
       {search?.plain && error instanceof ApiError && error.status === 409 && (
         <p class="bar">

@@ -11,11 +11,12 @@ import { formatRange } from "./range";
 import type { SearchRequest } from "./records";
 import { isTraceId } from "./trace";
 
-export type Tab = "overview" | "lines" | "patterns" | "chart" | "timeline" | "tail";
+export type Tab = "overview" | "lines" | "patterns" | "chart" | "table" | "timeline" | "tail";
 
 export function tabOf({ q = "", show, tail, line }: Address): Tab {
   if (tail) return "tail";
-  if (show === "lines" || show === "patterns" || show === "chart" || show === "timeline") return show;
+  if (show === "lines" || show === "patterns" || show === "chart" || show === "table" || show === "timeline")
+    return show;
   if (isTraceId(q)) return "timeline";
   return q.trim() || line ? "lines" : "overview";
 }
@@ -49,6 +50,7 @@ export function Toolbar({ search }: { search: SearchRequest }) {
         {(shown === "timeline" || isTraceId(search.text)) && tab("timeline", "Timeline")}
         {!metric && [tab("lines", "Lines"), tab("patterns", "Patterns")]}
         {tab("chart", "Chart", metric ? {} : undefined)}
+        {!metric && tab("table", "Table")}
         {!metric && tab("tail", "Live tail", { tail: "1" })}
       </div>
       <div class="buttons">
