@@ -16,11 +16,11 @@ use crate::harness::{Load, Producers, TestCluster, WAIT_TIMEOUT, now, wait_until
 
 /// The number of times that a client disconnects.
 const DISCONNECTS: usize = 20;
-/// The megabytes that a slow query reads. This takes seconds in a debug build, and over a minute on a very busy host.
+/// The megabytes that a slow query reads. This takes seconds in a debug build, but stays well within the query deadline on a slow, busy
+/// host.
 const BULK_MEGABYTES: usize = 8;
 /// Longer than any query may take.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(610);
-const PATIENT: &str = "\n[limits]\nquery_timeout = \"10m\"\n";
+const QUERY_TIMEOUT: Duration = Duration::from_secs(70);
 /// A query with a high cost per record, so that a few megabytes take a long time.
 const SLOW_QUERY: &str = r#"sum(count_over_time({app="bulk"} | logfmt | line_format "{{ regexReplaceAll \"([a-z]+)=([0-9]+)\" .msg \"${2}-${1}\" | upper }}" |~ "NOTHING[0-9]+$" [2h]))"#;
 
@@ -92,7 +92,7 @@ impl TestCluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_query_over_heads_is_cancelled_on_all_nodes_when_its_client_disconnects() {
-    let world = TestCluster::start(3, PATIENT).await;
+    let world = TestCluster::start(3, "").await;
     world.wait_for_leaders().await;
     world.store_bulk(BULK_MEGABYTES).await;
     check_cancellation(&world).await;
@@ -100,7 +100,7 @@ async fn a_query_over_heads_is_cancelled_on_all_nodes_when_its_client_disconnect
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_query_over_segments_is_cancelled_on_all_nodes_when_its_client_disconnects() {
-    let world = TestCluster::start(3, &format!("{PATIENT}head_age_max = \"1s\"\n")).await;
+    let world = TestCluster::start(3, "\n[limits]\nhead_age_max = \"1s\"\n").await;
     world.wait_for_leaders().await;
     world.store_bulk(BULK_MEGABYTES).await;
     wait_until("everything is sealed", WAIT_TIMEOUT, || async {
@@ -195,7 +195,7 @@ async fn clients_that_do_not_read_stay_within_the_query_memory_limit_and_block_n
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_small_query_does_not_wait_for_heavy_ones_and_the_concurrency_limit_holds() {
-    let world = TestCluster::start(1, &format!("{PATIENT}queries_running_max = 2\n")).await;
+    let world = TestCluster::start(1, "\n[limits]\nqueries_running_max = 2\n").await;
     world.store(1, r#"{app="little"}"#, &["a few words".to_owned()]).await;
     world.store_bulk(2 * BULK_MEGABYTES).await;
     let mut heavy = Vec::new();

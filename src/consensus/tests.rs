@@ -55,6 +55,17 @@ fn two_followers_that_suspect_the_leader_elect_one_of_them_without_a_tick() {
 }
 
 #[test]
+fn a_candidate_that_is_asked_to_campaign_again_wins_with_votes_that_took_long_to_write() {
+    let mut world = TestGroup::new(3, 1);
+    for is_stuck in [true, true, false] {
+        (2..=3).for_each(|at| world.test_replica(at).stuck = is_stuck);
+        world.step(id(1), Event::Campaign);
+        world.run();
+    }
+    assert_eq!((world.replica(1).role(), world.replica(1).term()), (RaftRole::Leader, Term(1)));
+}
+
+#[test]
 fn a_preferred_pre_candidate_without_a_majority_does_not_block_the_other() {
     let mut world = TestGroup::new(5, 1);
     world.step(id(5), Event::Campaign);

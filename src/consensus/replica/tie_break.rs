@@ -18,11 +18,13 @@ use crate::consensus::message::RaftMessage;
 
 impl RaftReplica {
     /// Requests pre-votes immediately. Replicas with an active leader ignore the request.
+    ///
+    /// A candidate keeps its election, whose votes may take longer than the caller waits between two calls.
     pub(super) fn campaign(&mut self) {
         if self.other_leader().is_some() {
             self.tie_break_ticks = self.knobs.election_ticks;
         }
-        if self.raw.raft.promotable() && self.may_campaign() {
+        if self.raw.raft.state != StateRole::Candidate && self.raw.raft.promotable() && self.may_campaign() {
             self.raw.campaign().expect("raft-rs never rejects a request to campaign");
         }
     }
