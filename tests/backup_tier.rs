@@ -303,7 +303,7 @@ async fn a_recovery_that_skips_copying_the_tier_still_finds_the_uploads_that_its
 
 /// Checks that all live records are found, and returns the report.
 async fn recover_lagging_survivor(skips_tier: bool) -> String {
-    let mut source = Source::start(3, "1h").await;
+    let mut source = Source::start(3, "0s").await;
     let (expired, file) =
         (files(&source.path("tier"), ".blocks").remove(0), source.world.dir.path().join("cluster.toml"));
     source.world.kill_all();

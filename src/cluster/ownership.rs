@@ -47,7 +47,8 @@ pub struct StoreClaim {
     /// The highest sequence that was seen in the store before a change. An older copy of the store lacks it.
     #[serde(default)]
     pub confirmed: u64,
-    /// The longest grace period of deletes since the last adoption. Unlike the setting, it is never shorter in a copy than in its original.
+    /// The shorter of `deletes.grace` and `retention.free_after`, at its longest since the last adoption. Unlike the settings, it is
+    /// never shorter in a copy than in its original.
     #[serde(default)]
     pub grace: Duration,
 }
@@ -103,7 +104,7 @@ impl StoreClaim {
         self.anchor.is_some()
     }
 
-    /// Returns how often a cluster looks for a copy's marker. One that erases sooner must look more often.
+    /// Returns how often a cluster looks for a copy's marker. One that removes records sooner must look more often.
     pub fn check_interval(&self) -> Duration {
         (self.grace / 2).clamp(TIER_OWNER_RETRY, TIER_OWNER_INTERVAL)
     }

@@ -381,7 +381,8 @@ impl<'a> Ownership<'a> {
         if !markers.contains(&claim.value.marker) {
             write(claim.value.marker).await?;
         }
-        let (mut next, grace) = (claim.clone(), self.context.config().cluster.deletes.grace.0);
+        let (mut next, settings) = (claim.clone(), &self.context.config().cluster);
+        let grace = settings.deletes.grace.0.min(settings.retention.removal_delay());
         // Another node may only have confirmed the old marker.
         while next.value.marker == claim.value.marker {
             next = self.advance(Some(&next), &next.value.next(nonce()).with_grace(grace)).await?;

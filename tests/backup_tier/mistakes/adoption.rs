@@ -129,6 +129,25 @@ async fn the_size_limit_of_a_copy_removes_nothing_that_its_original_has() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_that_frees_at_once_still_gives_its_original_the_time_to_notice_also_after_a_restart() {
+    let mut source = Source::start(1, "1h").await;
+    let (original, objects) = (records_of(&source.world, "api").await, bundles(&source.path("tier")));
+    let table = "[retention]\nage = '2d'\nfree_after = '0s'\n";
+    source.restart(|data, settings| keep_copy(data, settings) + table).await;
+    source.world.end_waits(1).await;
+    source.wait_until_attachable("0 records in 0 bundles").await;
+    source.restart(|_, settings| settings).await;
+    wait_until("a sweep has kept the bundle", WAIT_TIMEOUT, async || {
+        let kept = crate::harness::metric(&source.world, 1, "millpond_tier_objects_unaccounted").await;
+        if kept > 0 { Ok(()) } else { Err(kept.to_string()) }
+    })
+    .await;
+    source.restart(|data, settings| roll_back(data, settings).replace(table, "")).await;
+    assert!(bundles(&source.path("tier")) == objects);
+    assert_eq!(records_of(&source.world, "api").await, original);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_copy_expires_stays_until_its_original_can_notice_even_during_an_erasure() {
     let mut source = Source::start(1, "0s").await;
     let (original, objects) = (records_of(&source.world, "api").await, bundles(&source.path("tier")));

@@ -439,7 +439,7 @@ async fn a_delete_names_the_tier_of_an_abandoned_restore_of_the_same_backup() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_lists_the_last_backup_with_records_of_a_cluster_whose_newest_is_empty() {
-    let (mut source, target) = tokio::join!(Source::start(1, "1h"), TestCluster::start(1, ""));
+    let (mut source, target) = tokio::join!(Source::start(1, "0s"), TestCluster::start(1, ""));
     let ((id, _), store) = (source.back_up(1, "backups").await, url(&source.path("backups")));
     source.restart(|_, settings| settings + "[retention]\nage = '1s'\nfree_after = '0s'\n").await;
     source.world.end_waits(1).await;

@@ -146,16 +146,21 @@ impl Sweeper {
         Self::after_first_claim(worker, 2 * Ownership::of_tier(worker.context()).check_interval())
     }
 
+    /// Like [`Self::notice`], with time for an operator to act as far as `retention.free_after` allows.
+    fn long_notice(worker: &Worker) -> Option<Instant> {
+        Self::after_first_claim(worker, worker.context().removal_delay().min(limits::TIER_OWNER_NOTICE))
+    }
+
     fn after_first_claim(worker: &Worker, wait: Duration) -> Option<Instant> {
         let (context, now) = (worker.context(), Instant::now());
         let claimed = worker.storage.progress.lock().first_claim.unwrap_or(now);
-        let until = claimed + context.removal_delay().min(wait);
+        let until = claimed + wait;
         (until > now && Ownership::of_tier(context).is_supported()).then_some(until)
     }
 
     /// Returns until when the orphans that this node has not uploaded are kept for an original.
     ///
-    /// They stay for the notice, and for the longest one if retention may have made any. A copy's own records make a size limit drop
+    /// They stay for the notice, and for the long one if retention may have made any. A copy's own records make a size limit drop
     /// bundles without any change to the settings, so with one they stay for the whole wait, unless an erasure needs them gone.
     fn hold<'o>(
         worker: &Worker,
@@ -169,8 +174,8 @@ impl Sweeper {
         let may_be_expired = settings.age.is_some() || settings.free || orphans.into_iter().any(is_dropped);
         let left = context.removal_delay().checked_sub(context.state.uptime());
         let waited = left.filter(|_| settings.bytes.is_some() && !is_purging).map(|left| Instant::now() + left);
-        let longest = Self::after_first_claim(worker, limits::TIER_OWNER_NOTICE).filter(|_| may_be_expired);
-        Self::notice(worker).max(longest).max(waited)
+        let long = Self::long_notice(worker).filter(|_| may_be_expired);
+        Self::notice(worker).max(long).max(waited)
     }
 
     /// Lists the shard's objects, reports the missing ones, and removes the orphans that are due.
@@ -213,13 +218,18 @@ impl Sweeper {
         let held: BTreeSet<String> = held.map(|name| dir_of(&name).to_owned()).collect();
         let removal_time = context.removal_time();
         // The decoy's wait may have begun again after that of an object.
-        let decoy_left = verdict.held_until.map_or(Duration::ZERO, |until| until - Instant::now());
-        let time_left = |name: &String| Some(waits.time_left(name, delay, removal_time)?.max(decoy_left));
+        let [decoy_left, notice_left] = [verdict.held_until, Self::notice(worker)]
+            .map(|until| until.map_or(Duration::ZERO, |until| until - Instant::now()));
+        let wait_left = |name: &String| Some(waits.time_left(name, delay, removal_time)?.max(decoy_left));
+        // The notice begins with a claim, which a copy must not make only because it has found an object.
+        let will_remove =
+            !due.is_empty() || !held.is_empty() || kept.iter().any(|name| wait_left(name) == Some(Duration::ZERO));
+        let time_left = |name: &String| wait_left(name).map(|left| if left.is_zero() { notice_left } else { left });
         due.extend(kept.extract_if(.., |name| time_left(name) == Some(Duration::ZERO)));
         report_unaccounted(worker, shard, &kept, delay.max(decoy_left));
 
         self.describe(worker, barrier, &view).await?;
-        worker.own_tier(if due.is_empty() && held.is_empty() { TierUse::Check } else { TierUse::Change }).await?;
+        worker.own_tier(if will_remove { TierUse::Change } else { TierUse::Check }).await?;
         // No wait begins in a store that is not this cluster's.
         if let Some(record) = record {
             change_catalogue(context, record).await.map_err(JobError::waiting)?;
@@ -231,7 +241,7 @@ impl Sweeper {
             decoy.retire(&decoy_objects).await?;
         }
         let may_retire = shared > 0 && shared == due.iter().filter(|name| facts.may_be_shared(name)).count();
-        if is_settled && Self::after_first_claim(worker, limits::TIER_OWNER_NOTICE).is_none() {
+        if is_settled && Self::notice(worker).max(Self::long_notice(worker)).is_none() {
             worker.storage.progress.lock().uploads.entry(shard).or_default().drain(..uploads.len());
         }
         let interval = if missing == 0 { limits::TIER_SWEEP_INTERVAL } else { limits::TIER_SWEEP_INTERVAL_DAMAGED };
