@@ -128,7 +128,7 @@ impl CompiledLabelMatcher {
     /// Compiles a matcher. Returns a parse error if its regular expression is invalid.
     pub fn new(matcher: &Matcher) -> Result<Self, QueryError> {
         let regex = matches!(matcher.op, LabelMatchOp::Matches | LabelMatchOp::NotMatches);
-        let long_list = || literals(&matcher.value).filter(|_| matcher.value.len() > COMPILED_LIST_BYTES_MAX);
+        let long_list = || (matcher.value.len() > COMPILED_LIST_BYTES_MAX).then(|| literals(&matcher.value))?;
         let value = match (regex, simple_matcher(&matcher.value).or_else(long_list)) {
             (false, _) => ValueMatcher::EqualsAny(vec![matcher.value.clone()]),
             (true, Some(value)) => value,

@@ -327,7 +327,7 @@ impl QueryScheduler {
         self.queries.get(&query).is_some_and(|state| !self.has_memory(self.share(), query, state))
     }
 
-    /// Counts the time slices of the queries that have used the reserve. While it grows, a wait for memory is no deadlock.
+    /// Returns the number of time slices that have run on the memory reserve. Waiting queries use it to tell progress from a deadlock.
     pub fn reserve_slices(&self) -> u64 {
         self.reserve_slices
     }

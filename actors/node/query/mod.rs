@@ -283,6 +283,7 @@ impl QueryAdmission {
             .await?;
             cost.wait_until_runnable().await?;
             request.progress.set_state(QueryState::Running);
+            let is_restricted = request.scope.is_restricted();
             let mut results = Box::new(GatheredResults::new(&self.readers, request, &cost, received_at.elapsed()));
             loop {
                 let mut read = self.run_pass(results, deadline).await?;
@@ -301,7 +302,10 @@ impl QueryAdmission {
                         return outcome;
                     }
                 }
-                self.context().metrics.of::<metrics::QueryMetrics>().extra_passes.inc();
+                // The count would tell a restricted caller about streams that it may not read.
+                if !is_restricted {
+                    self.context().metrics.of::<metrics::QueryMetrics>().extra_passes.inc();
+                }
             }
         };
         timeout_at(deadline, answered).await.unwrap_or(Err(QueryError::Deadline))
