@@ -13,11 +13,14 @@ use crate::backup::{incompressible_lines, millpond, run_ok};
 use crate::harness::outage::ProxyMode;
 use crate::harness::{WAIT_TIMEOUT, files, metric, wait_until};
 
+/// With this from the first upload on, a removal after a restart waits for 20 seconds instead of ten minutes.
+const NO_GRACE: &str = "[deletes]\ngrace = '0s'\n";
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_segments_move_to_the_bucket_once_and_every_node_gives_the_same_answers() {
     let mut tiered = TierWorld::start(3, String::new).await;
     let (before, segments) = (tiered.answers(1).await, tiered.old_files.len() / 3);
-    tiered.tier("").await;
+    tiered.tier(NO_GRACE).await;
     assert_eq!(tiered.segment_files().len(), 3 * SHARDS as usize, "today's segments must stay local");
     for node in 1..=3 {
         assert_eq!(tiered.answers(node).await, before, "node {node}");
@@ -34,7 +37,7 @@ async fn old_segments_move_to_the_bucket_once_and_every_node_gives_the_same_answ
     }
     tiered.restart_with(&tier_settings(&format!("{}/edited", tiered.bucket.url()))).await;
     assert_eq!(tiered.answers(2).await, before, "after a restart with another URL");
-    tiered.restart_with(&tier_settings(&tiered.bucket.url())).await;
+    tiered.restart_with(&(tier_settings(&tiered.bucket.url()) + NO_GRACE)).await;
     wait_until("the orphan is reported", WAIT_TIMEOUT, async || {
         let counts =
             join_all((1..=3).map(|node| metric(&tiered.world, node, "millpond_tier_objects_unaccounted"))).await;
@@ -66,7 +69,7 @@ async fn reads_are_explained_and_cached_within_the_limit_and_expired_bundles_are
     const CACHE_BYTES: u64 = 1 << 20;
     let mut lines = incompressible_lines(OLD_RECORDS, 3_000);
     let mut tiered = TierWorld::start(1, || lines.pop().unwrap()).await;
-    tiered.tier(&format!("cache_bytes = {CACHE_BYTES}\n")).await;
+    tiered.tier(&format!("cache_bytes = {CACHE_BYTES}\n{NO_GRACE}")).await;
     let by_trace = format!(r#"{OLD} | trace_id="{}""#, fixture::trace_id(2, 1, 1));
     let (records, cold) = tiered.explain(1, &by_trace).await;
     assert!(records == 1 && cold["requests"].as_u64() > Some(0) && cold["bytes"].as_u64() > Some(0), "{cold}");
@@ -237,7 +240,7 @@ async fn uploads_continue_while_removals_fail_and_renewed_credentials_need_no_re
     let mut tiered = TierWorld::start(1, String::new).await;
     let expire_and_tier_all =
         format!("[tier]\nurl = {:?}\nafter = '1s'\n[retention]\nage = '3d'\nfree_after = '0s'\n", tiered.bucket.url());
-    tiered.tier("").await;
+    tiered.tier(NO_GRACE).await;
     let (mut objects, recent) = (tiered.bucket.list().await, tiered.segment_files());
     objects.retain(|name, _| name.ends_with(".blocks"));
     tiered.bucket.set_mode(ProxyMode::FailRemovals).await;

@@ -36,9 +36,8 @@ pub struct TierWorld {
     end: i64,
 }
 
-/// Without a grace period, a removal after a restart waits for 20 seconds instead of ten minutes.
 pub fn tier_settings(url: &str) -> String {
-    format!("[deletes]\ngrace = \"0s\"\n[tier]\nurl = {url:?}\nafter = \"1d\"\n")
+    format!("[tier]\nurl = {url:?}\nafter = \"1d\"\n")
 }
 
 pub fn trace_id(age: i64, stream: usize, record: usize) -> String {
