@@ -12,7 +12,7 @@
 //! deletes/<cluster, 32 hexadecimal digits>-<request>.json        a delete request whose records a backup may hold
 //! keyring/                                                       in an encrypted store, its wrapped data keys
 //! origins/<source cluster>-<target cluster>                      says that a cluster was restored from a backup of another
-//! owners/<cluster>-<location>/<sequence>-<nonce>                 the markers of a cluster's claim on the store
+//! owners/<cluster>-<location>/<sequence>-<nonce>[-<interval>]    the markers of a cluster's claim on the store
 //! recoveries/<old cluster>-<new cluster>-<nanoseconds>           says by its name that a cluster was recovered from another
 //! retired/<id>.json                                              the manifest of a retired backup
 //! running/<id>.json                                              a manifest without shards, while its backup runs

@@ -16,19 +16,28 @@ use super::CatalogueValue;
 pub struct Marker {
     pub sequence: u64,
     pub nonce: u64,
+    /// The seconds between its writer's checks of the store. It never falls, so a copy or an adopter waits long enough for every earlier owner.
+    #[serde(default)]
+    pub interval: u64,
 }
 
 impl Marker {
     /// The inverse of `to_string`.
     pub fn parse(name: &str) -> Option<Self> {
-        let (sequence, nonce) = name.split_once('-')?;
-        Some(Self { sequence: sequence.parse().ok()?, nonce: u64::from_str_radix(nonce, 16).ok()? })
+        let (sequence, rest) = name.split_once('-')?;
+        let (nonce, interval) = rest.split_once('-').unwrap_or((rest, "0"));
+        Some(Self {
+            sequence: sequence.parse().ok()?,
+            nonce: u64::from_str_radix(nonce, 16).ok()?,
+            interval: interval.parse().ok()?,
+        })
     }
 }
 
 impl fmt::Display for Marker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:020}-{:016x}", self.sequence, self.nonce)
+        write!(f, "{:020}-{:016x}", self.sequence, self.nonce)?;
+        if self.interval > 0 { write!(f, "-{}", self.interval) } else { Ok(()) }
     }
 }
 
@@ -47,10 +56,6 @@ pub struct StoreClaim {
     /// The highest sequence that was seen in the store before a change. An older copy of the store lacks it.
     #[serde(default)]
     pub confirmed: u64,
-    /// The shorter of `deletes.grace` and `retention.free_after`, at its longest since the last adoption. Unlike the settings, it is
-    /// never shorter in a copy than in its original.
-    #[serde(default)]
-    pub grace: Duration,
 }
 
 impl CatalogueValue for StoreClaim {
@@ -104,14 +109,17 @@ impl StoreClaim {
         self.anchor.is_some()
     }
 
-    /// Returns how often a cluster looks for a copy's marker. One that removes records sooner must look more often.
+    /// Returns how often a cluster looks for a copy's marker.
     pub fn check_interval(&self) -> Duration {
-        (self.grace / 2).clamp(TIER_OWNER_RETRY, TIER_OWNER_INTERVAL)
+        Duration::from_secs(self.marker.interval).clamp(TIER_OWNER_RETRY, TIER_OWNER_INTERVAL)
     }
 
+    /// Sets the interval of a new marker: two checks in the `wait` before records are removed, unless an `earlier` marker has a longer one.
     #[must_use]
-    pub fn with_grace(self, grace: Duration) -> Self {
-        Self { grace: self.grace.max(grace), ..self }
+    pub fn with_interval(mut self, wait: Duration, earlier: &[Marker]) -> Self {
+        let own = (wait / 2).min(TIER_OWNER_INTERVAL).as_secs().max(self.marker.interval);
+        self.marker.interval = earlier.iter().map(|marker| marker.interval).fold(own, u64::max);
+        self
     }
 
     /// Returns true if a marker is no longer needed once the next one is stored. Two stay, so that a concurrent listing finds one.
@@ -122,25 +130,24 @@ impl StoreClaim {
     pub fn first(owner: &str, nonce: u64) -> Self {
         Self {
             owner: owner.to_owned(),
-            marker: Marker { sequence: 1, nonce },
+            marker: Marker { sequence: 1, nonce, interval: 0 },
             anchor: None,
             epoch: 0,
             confirmed: 0,
-            grace: Duration::ZERO,
         }
     }
 
     /// Returns the claim that follows this one, whose marker must be in the store.
     #[must_use]
     pub fn next(&self, nonce: u64) -> Self {
-        let marker = Marker { sequence: self.marker.sequence.saturating_add(1), nonce };
+        let marker = Marker { sequence: self.marker.sequence.saturating_add(1), nonce, ..self.marker };
         Self { marker, anchor: self.anchor.or(Some(self.marker.sequence)), ..self.clone() }
     }
 
     /// Returns a claim that overrides all others. Its sequence is the time in nanoseconds, which grows faster than any cluster counts.
     pub fn adopted(old: Option<&Self>, owner: &str, now: i64, nonce: u64) -> Self {
         let sequence = old.map_or(1, |old| old.next(nonce).marker.sequence).max(u64::try_from(now).unwrap_or(0));
-        Self { marker: Marker { sequence, nonce }, epoch: sequence, ..Self::first(owner, nonce) }
+        Self { marker: Marker { sequence, nonce, interval: 0 }, epoch: sequence, ..Self::first(owner, nonce) }
     }
 }
 
@@ -171,11 +178,14 @@ mod tests {
     }
 
     #[test]
-    fn only_an_adoption_lets_a_shorter_grace_period_shorten_the_check_interval() {
-        let quick = StoreClaim::first("logs", 1).with_grace(Duration::ZERO);
-        let slow = quick.next(2).with_grace(Duration::from_hours(24)).next(3).with_grace(Duration::ZERO);
-        let adopted = StoreClaim::adopted(Some(&slow), "logs", 1_000, 4).with_grace(Duration::from_secs(60));
-        assert_eq!([quick, slow, adopted].map(|claim| claim.check_interval().as_secs()), [10, 300, 30]);
+    fn neither_a_shorter_wait_nor_an_adoption_shortens_the_check_interval() {
+        let quick = StoreClaim::first("logs", 1).with_interval(Duration::ZERO, &[]);
+        let medium = quick.next(2).with_interval(Duration::from_secs(60), &[]);
+        let slow =
+            medium.next(3).with_interval(Duration::from_hours(24), &[]).next(4).with_interval(Duration::ZERO, &[]);
+        let stored = [Marker::parse(&slow.marker.to_string()).unwrap()];
+        let adopted = StoreClaim::adopted(None, "logs", 1_000, 5).next(6).with_interval(Duration::ZERO, &stored);
+        assert_eq!([quick, medium, slow, adopted].map(|claim| claim.check_interval().as_secs()), [10, 30, 300, 300]);
     }
 
     #[test]

@@ -192,7 +192,10 @@ impl Coordinator {
             }
             DeleteStage::Purging { .. } if cluster.purging_progress(*version, &self.earlier).is_complete() => {
                 if !worker.storage.adopted_tiers(cluster.catalogue()).map_err(|error| error.to_string())?.is_empty() {
-                    return worker.storage.progress.lock().former_tier_error.clone().map_or(Ok(None), Err);
+                    let notice = || {
+                        "an adopted former tier stays for up to ten minutes, in case its cluster still runs".to_owned()
+                    };
+                    return Err(worker.storage.progress.lock().former_tier_error.clone().unwrap_or_else(notice));
                 }
                 is_described(worker, |progress| progress.undescribed.contains(name))?
                     .then_some(DeleteStage::Done { at: now })

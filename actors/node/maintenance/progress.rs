@@ -33,8 +33,10 @@ pub(crate) struct Progress {
     pub(crate) tiers: BTreeMap<ShardId, TierStatus>,
     /// The directories of the uploads that this node has begun in each shard, until a sweep has no more need to know them.
     pub(crate) uploads: BTreeMap<ShardId, Vec<String>>,
-    /// When this node first marked the tier since it started.
-    pub(crate) first_claim: Option<tokio::time::Instant>,
+    /// When this node first marked the tier since it started, by the epoch of the claim.
+    pub(crate) first_claims: BTreeMap<u64, tokio::time::Instant>,
+    /// When it first saw the adoption of a former tier, by the epoch of that claim.
+    pub(crate) former_claims: BTreeMap<u64, tokio::time::Instant>,
     /// The reason why the last check of the tier's owner failed.
     pub(crate) ownership_error: Option<String>,
     /// The reason why this node, as the metadata leader, cannot advance delete requests.

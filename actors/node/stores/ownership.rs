@@ -185,6 +185,11 @@ impl<'a> Ownership<'a> {
         self.known_claim().ok().flatten().map_or(TIER_OWNER_RETRY, |claim| claim.value.check_interval())
     }
 
+    /// Returns the time in which an earlier owner that still runs notices a marker of this cluster.
+    pub fn notice(&self) -> Duration {
+        2 * self.check_interval()
+    }
+
     /// Returns true if `copy` was made after the last change to this store began.
     pub async fn is_current_in(&self, copy: &dyn ObjectStore) -> Result<bool, OwnershipError> {
         match self.inspect(copy).await {
@@ -382,10 +387,10 @@ impl<'a> Ownership<'a> {
             write(claim.value.marker).await?;
         }
         let (mut next, settings) = (claim.clone(), &self.context.config().cluster);
-        let grace = settings.deletes.grace.0.min(settings.retention.removal_delay());
+        let wait = settings.deletes.grace.0.min(settings.retention.removal_delay());
         // Another node may only have confirmed the old marker.
         while next.value.marker == claim.value.marker {
-            next = self.advance(Some(&next), &next.value.next(nonce()).with_grace(grace)).await?;
+            next = self.advance(Some(&next), &next.value.next(nonce()).with_interval(wait, &markers)).await?;
         }
         write(next.value.marker).await?;
         let (current, markers) = self.inspect(store).await?;

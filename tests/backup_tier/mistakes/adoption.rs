@@ -148,6 +148,34 @@ async fn a_copy_that_frees_at_once_still_gives_its_original_the_time_to_notice_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drill_without_a_grace_period_that_adopts_the_tier_waits_as_long_as_its_last_owner_needs() {
+    for is_restored in [false, true] {
+        let mut source = Source::start(1, "1h").await;
+        source.back_up(1, "backups").await;
+        source.wait_until_attachable("40 records").await;
+        let (old, mut adopted) = (files(&source.path("tier"), ".blocks").remove(0), source.path("tier"));
+        source.restart(|_, settings| settings.replace("grace = \"1h\"", "grace = '0s'")).await;
+        if is_restored {
+            source.restart(lose).await;
+            run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &source.world.url(1)], &[]).await;
+            source.delete_marked().await;
+            source.wait_for_request("the request is done", is_done).await;
+            adopted = old.ancestors().nth(3).unwrap().to_owned();
+        } else {
+            source.lose_and_attach().await;
+        }
+        source.change_store(&["adopt", &url(&adopted)]).await.unwrap();
+        let directory = old.ancestors().nth(3).unwrap().file_name().unwrap().to_str().unwrap();
+        let newest = files(&source.path(&format!("tier/owners/{directory}-tier")), "").into_iter().max().unwrap();
+        assert!(newest.to_str().unwrap().ends_with("-300"), "{}", newest.display());
+        source.delete_marked().await;
+        let is_held = |request: &DeleteReport| request.waiting.iter().any(|why| why.contains("for up to ten minutes"));
+        source.wait_for_request("the request waits", is_held).await;
+        assert!(old.exists());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_copy_expires_stays_until_its_original_can_notice_even_during_an_erasure() {
     let mut source = Source::start(1, "0s").await;
     let (original, objects) = (records_of(&source.world, "api").await, bundles(&source.path("tier")));

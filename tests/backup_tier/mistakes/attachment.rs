@@ -98,7 +98,7 @@ async fn an_attached_tier_is_not_adopted_while_it_is_unmounted_or_unwritable_but
     source.assert_refused(&["adopt", &url(&mount)], "Mount the right one").await;
     fs::rename(&share, &mount).unwrap();
     let marker = files(&mount.join("owners"), "").remove(0);
-    let ahead = Marker { sequence: (now() + 365 * DAY).cast_unsigned(), nonce: 1 };
+    let ahead = Marker { sequence: (now() + 365 * DAY).cast_unsigned(), nonce: 1, interval: 0 };
     fs::copy(&marker, marker.with_file_name(ahead.to_string())).unwrap();
     fail_to_adopt_tier(&source).await;
     source.change_store(&["adopt", &url(&mount)]).await.unwrap();

@@ -37,7 +37,8 @@ enum Command {
     /// Make this cluster the owner of its tier, of a former tier or of a backup store
     ///
     /// Any other cluster that uses it then stops changing it. Objects in the tier that this cluster does not list, and all of a former
-    /// tier, are removed after a day, or by the next delete request. Never run this in a staging copy.
+    /// tier, are removed after `retention.free_after` (a day by default), or by the next delete request.
+    /// Never run this in a staging copy.
     Adopt {
         /// Path or URL of the store, exactly as the error or `delete status` names it
         #[arg(value_name = "URL", value_parser = store_argument)]

@@ -1,7 +1,7 @@
 //! Names the former tiers that may still have deleted records, and removes those that an admin has adopted.
 //!
 //! The cluster has its own copy of what it needs from them, so they are removed whole. As with any object that it cannot account for, that
-//! waits for `retention.free_after` or for an erasure.
+//! waits for `retention.free_after` or for an erasure, and always until its cluster could have noticed the adoption.
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -14,7 +14,7 @@ use millpond_core::limits;
 use millpond_core::recovery::description::ClusterDescription;
 use millpond_core::storage::tier::{TieredBundle, shard_prefix};
 use millpond_core::time::nanos;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
@@ -162,12 +162,16 @@ impl Worker {
         let catalogue = context.state.cluster().current().catalogue().clone();
         let due_before = context.removal_time().saturating_sub(nanos(context.removal_delay()));
         for (former, directory) in storage.adopted_tiers(&catalogue).map_err(JobError::failed)? {
-            if !is_purging && former.value.adopted_at > Some(due_before) {
+            let (url, ownership) =
+                (&former.value.url, Ownership::of_former_tier(context, &former.value.url, directory));
+            let epoch = ownership.epoch();
+            let claimed = *storage.progress.lock().former_claims.entry(epoch).or_insert_with(Instant::now);
+            if claimed.elapsed() < ownership.notice() || !is_purging && former.value.adopted_at > Some(due_before) {
                 continue;
             }
             storage.own_tier(TierUse::Check).await?;
-            let (store, url) = (context.tier.store().await?, &former.value.url);
-            Ownership::of_former_tier(context, url, directory).claim(&*store).await.map_err(JobError::failed)?;
+            let store = context.tier.store().await?;
+            ownership.claim(&*store).await.map_err(JobError::failed)?;
             let mut names = store.list(directory.to_string()).await?;
             // The descriptions sort after the shards, and go first.
             names.sort_unstable_by(|a, b| b.cmp(a));

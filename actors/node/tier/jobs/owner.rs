@@ -63,7 +63,8 @@ impl StorageHandle {
             }
             ownership.claim_if(&*store, check_keys).await?;
             if ownership.is_supported() {
-                self.progress.lock().first_claim.get_or_insert_with(Instant::now);
+                let epoch = ownership.epoch();
+                self.progress.lock().first_claims.entry(epoch).or_insert_with(Instant::now);
             }
             Ok(())
         };

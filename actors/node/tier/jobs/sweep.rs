@@ -143,7 +143,7 @@ impl Sweeper {
 
     /// Returns until when the original of this cluster may not have noticed it, because any start may be that of a copy.
     fn notice(worker: &Worker) -> Option<Instant> {
-        Self::after_first_claim(worker, 2 * Ownership::of_tier(worker.context()).check_interval())
+        Self::after_first_claim(worker, Ownership::of_tier(worker.context()).notice())
     }
 
     /// Like [`Self::notice`], with time for an operator to act as far as `retention.free_after` allows.
@@ -152,10 +152,10 @@ impl Sweeper {
     }
 
     fn after_first_claim(worker: &Worker, wait: Duration) -> Option<Instant> {
-        let (context, now) = (worker.context(), Instant::now());
-        let claimed = worker.storage.progress.lock().first_claim.unwrap_or(now);
-        let until = claimed + wait;
-        (until > now && Ownership::of_tier(context).is_supported()).then_some(until)
+        let ownership = Ownership::of_tier(worker.context());
+        let (epoch, now) = (ownership.epoch(), Instant::now());
+        let until = *worker.storage.progress.lock().first_claims.get(&epoch).unwrap_or(&now) + wait;
+        (until > now && ownership.is_supported()).then_some(until)
     }
 
     /// Returns until when the orphans that this node has not uploaded are kept for an original.
