@@ -32,7 +32,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use millpond_base::limits::{BLOCK_ROWS_MAX, METADATA_FIELDS_MAX};
+use millpond_base::limits::{BLOCK_ROWS_MAX, BLOCK_VALUES_MAX, METADATA_FIELDS_MAX};
 use millpond_base::record::Stream;
 
 use super::BlockError;
@@ -455,6 +455,14 @@ fn read_ends(bytes: &[u8], rows: usize, text: &str) -> Option<Vec<u32>> {
 pub(super) fn read_lengths(bytes: &[u8], count: usize) -> Option<Vec<u32>> {
     let mut reader = ColumnByteCursor(bytes);
     let mut end = 0_u32;
+    // Most columns have only lengths of one byte.
+    if bytes.len() == count && count <= BLOCK_VALUES_MAX && bytes.is_ascii() {
+        let add = move |len: &u8| {
+            end += u32::from(*len);
+            end
+        };
+        return Some(bytes.iter().map(add).collect());
+    }
     let mut ends = Vec::with_capacity(count);
     for _ in 0..count {
         end = end.checked_add(u32::try_from(reader.varint()?).ok()?)?;
@@ -550,7 +558,7 @@ impl<'a> ColumnByteCursor<'a> {
 
     /// Counts the complete varints in the remaining bytes.
     pub(super) fn varints(self) -> usize {
-        self.0.iter().filter(|byte| **byte < 0x80).count()
+        if self.0.is_ascii() { self.0.len() } else { self.0.iter().filter(|byte| **byte < 0x80).count() }
     }
 
     pub(super) fn signed(&mut self) -> Option<i64> {

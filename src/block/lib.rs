@@ -56,7 +56,7 @@ pub use text::{
     CharClass, LinePiece, LinePredicate, LineTemplates, QUOTED, SearchStrings, SimilarLines, SimilarLinesVisitor,
     StoredTemplate, WORD,
 };
-pub use values::ValueMapper;
+pub use values::{SLACK, ValueMapper, overwrite};
 
 use std::cell::OnceCell;
 

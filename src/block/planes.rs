@@ -133,6 +133,24 @@ impl<'a> BytePlaneIntegers<'a> {
         all
     }
 
+    /// Returns the integers as a slice, if they are one byte each.
+    pub(super) fn bytes(&self) -> Option<&'a [u8]> {
+        (self.bytes == 1).then_some(self.planes[0])
+    }
+
+    /// Returns each integer plus `least`.
+    pub(super) fn floats(&self, least: f64) -> Vec<f64> {
+        // Only the conversion from `i32` is vectorized on every CPU.
+        let float =
+            |a: &u8, b: &u8, c: &u8| least + f64::from(i32::from(*a) | i32::from(*b) << 8 | i32::from(*c) << 16);
+        match self.planes[..usize::from(self.bytes)] {
+            [a] => a.iter().map(|a| float(a, &0, &0)).collect(),
+            [a, b] => a.iter().zip(b).map(|(a, b)| float(a, b, &0)).collect(),
+            [a, b, c] => a.iter().zip(b).zip(c).map(|((a, b), c)| float(a, b, c)).collect(),
+            _ => self.all().into_iter().map(|number| least + number as f64).collect(),
+        }
+    }
+
     /// Calls `met` with each integer in `range`. Has fast paths for integers of up to five bytes, which covers most columns.
     #[inline]
     pub(super) fn each(&self, range: Range<usize>, mut met: impl FnMut(u64)) {

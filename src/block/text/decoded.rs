@@ -1,5 +1,7 @@
 //! Decodes all values of a template column by column, which is faster than decoding them line by line.
 
+use std::ops::Range;
+
 use millpond_base::limits::BLOCK_DECOMPRESSED_BYTES_MAX;
 use millpond_base::mutant;
 
@@ -58,13 +60,30 @@ impl DecodedTemplate {
     pub(super) fn write(&self, rank: usize, pool: &[u8], out: &mut Vec<u8>) {
         let (start, end) = (out.len(), out.len() + self.lengths[rank]);
         out.resize(end + SLACK, 0);
-        let (mut free, mut from) = (&mut out[start..], 0);
+        self.overwrite(rank, pool, &mut out[start..]);
+        out.truncate(end);
+    }
+
+    /// Like [`Self::write`] for several lines, whose ends in `out` it appends to `ends`.
+    pub(super) fn write_all(&self, ranks: Range<usize>, pool: &[u8], out: &mut Vec<u8>, ends: &mut Vec<usize>) {
+        let (start, mut end) = (out.len(), out.len());
+        ends.extend(self.lengths[ranks.clone()].iter().map(|len| {
+            end += len;
+            end
+        }));
+        out.resize(end + SLACK, 0);
+        ranks.fold(&mut out[start..], |free, rank| self.overwrite(rank, pool, free));
+        out.truncate(end);
+    }
+
+    #[inline(always)]
+    fn overwrite<'o>(&self, rank: usize, pool: &[u8], mut free: &'o mut [u8]) -> &'o mut [u8] {
+        let mut from = 0;
         for (position, value) in self.positions.iter().zip(self.values(rank)) {
             free = value.overwrite(pool, overwrite(&self.padded[from..], position - from, free));
             from = position + 1;
         }
-        overwrite(&self.padded[from..], self.template().len() - from, free);
-        out.truncate(end);
+        overwrite(&self.padded[from..], self.template().len() - from, free)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reconstructs lines from templates and variables. Malformed input results in an error, never a panic.
 
 use std::cell::OnceCell;
+use std::ops::Range;
 
 use bytes::Bytes;
 use millpond_base::limits::{
@@ -204,6 +205,31 @@ enum TemplateDecoder<'a> {
 }
 
 impl LineDecoder<'_> {
+    /// Appends the lines of consecutive rows to `out`, and their ends there to `ends`.
+    pub(in super::super) fn write_all(
+        &mut self,
+        mut rows: Range<usize>,
+        out: &mut Vec<u8>,
+        ends: &mut Vec<usize>,
+    ) -> Result<(), BlockError> {
+        while let Some(row) = rows.next() {
+            self.write(row, true, out)?;
+            ends.push(out.len());
+            let (group, next) = (self.kinds.group(row), self.kinds.rank(row) + 1);
+            let open = group.checked_sub(1).and_then(|number| self.open[number].as_deref());
+            if let Some(TemplateDecoder::Decoded(template)) = open
+                && let run @ 1.. = self.kinds.each(rows.clone()).take_while(|(other, _)| *other == group).count()
+            {
+                template.write_all(next..next + run, &self.pool, out, ends);
+                rows.start += run;
+            }
+            if out.len() > BLOCK_DECOMPRESSED_BYTES_MAX {
+                return Err(malformed("lines"));
+            }
+        }
+        Ok(())
+    }
+
     /// Appends a row's line. Set `are_many` if many lines of the same template will be requested.
     #[inline]
     pub(in super::super) fn write(&mut self, row: usize, are_many: bool, out: &mut Vec<u8>) -> Result<(), BlockError> {

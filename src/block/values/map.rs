@@ -1,11 +1,13 @@
 //! Applies a function to the values of a column in their stored form: once per dictionary entry, and to numbers without formatting them.
 
+use std::ops::Range;
+
 use millpond_base::limits::BLOCK_DECOMPRESSED_BYTES_MAX;
 
 use super::super::BlockError;
 use super::super::text::LineDecoder;
 use super::decimal::EXACT_FLOAT_MAX;
-use super::read::{PartialDictionary, VariableValues};
+use super::read::{PartialDictionary, VariableValues, write_hex};
 use super::write::pack_hex;
 use super::{FEW_VALUES, StringStorage, ValuesReader, malformed};
 
@@ -16,11 +18,21 @@ const BULK_STRINGS_MIN: usize = 256;
 /// A column's strings are searched together with all others of the block only if they are at least one in this many.
 const SEARCHED_STRINGS_SHARE: usize = 16;
 
+/// Writes the values at some positions to an empty buffer, and lists their ends there.
+type TextWriter<'w> = &'w mut dyn FnMut(Range<usize>, &mut Vec<u8>, &mut Vec<usize>) -> Result<(), BlockError>;
+
 /// A function of a value. It may be called with values of rows that were not requested, and once for many rows.
 pub trait ValueMapper {
     type Output: Copy;
 
     fn text(&mut self, value: &str) -> Self::Output;
+
+    /// Maps the consecutive values in `text` that end at `ends`.
+    #[inline]
+    fn texts(&mut self, text: &str, ends: &[usize], out: &mut Vec<Self::Output>) {
+        let mut start = 0;
+        out.extend(ends.iter().map(|end| self.text(&text[std::mem::replace(&mut start, *end)..*end])));
+    }
 
     /// Maps a value that is stored as a number. `value` is what parsing its text gives. Returns `None` to get the text instead.
     #[inline]
@@ -97,14 +109,59 @@ impl<'a> ColumnMapper<'a> {
                     out,
                 )?;
             }
+            VariableValues::Texts(first, count, _)
+                if ranks.len() == *count
+                    && *count >= BULK_STRINGS_MIN
+                    && let Some(strings) = self.stored.templated_strings()? =>
+            {
+                if first + count > strings.rows() as usize {
+                    return Err(malformed());
+                }
+                let mut decoder = self.strings.take().map_or_else(|| strings.lines(), Ok)?;
+                self.map_texts(
+                    *first..first + count,
+                    &mut |rows, text, ends| decoder.write_all(rows, text, ends),
+                    mapper,
+                    out,
+                )?;
+                self.strings = Some(decoder);
+            }
             VariableValues::Texts(_, count, _) => {
                 self.are_many = ranks.len() * FEW_VALUES >= *count && *count >= BULK_STRINGS_MIN;
                 self.map_numbers(values, ranks, |_| None, mapper, out)?;
                 self.are_many = false;
             }
-            VariableValues::Hex(..) | VariableValues::SearchResults(_) => {
-                self.map_numbers(values, ranks, |_| None, mapper, out)?;
+            VariableValues::Hex(digits, bytes) => {
+                let write: TextWriter<'_> = &mut |positions, text, ends| {
+                    ends.extend((1..positions.len() + 1).map(|values| values * digits));
+                    ranks[positions].iter().for_each(|rank| write_hex(*digits, bytes, *rank as usize, text));
+                    Ok(())
+                };
+                self.map_texts(0..ranks.len(), write, mapper, out)?;
             }
+            VariableValues::SearchResults(_) => unreachable!("search results cannot be decoded"),
+        }
+        Ok(())
+    }
+
+    /// Maps values as text, in groups that fit in the CPU cache. One check of a group's UTF-8 is much faster than one for each value.
+    fn map_texts<M: ValueMapper>(
+        &mut self,
+        all: Range<usize>,
+        write: TextWriter<'_>,
+        mapper: &mut M,
+        out: &mut Vec<M::Output>,
+    ) -> Result<(), BlockError> {
+        let mut ends = Vec::new();
+        for start in all.clone().step_by(BULK_STRINGS_MIN) {
+            write(start..all.end.min(start + BULK_STRINGS_MIN), &mut self.text, &mut ends)?;
+            let text = self.appended()?;
+            if !ends.iter().all(|end| text.is_char_boundary(*end)) {
+                return Err(malformed());
+            }
+            mapper.texts(text, &ends, out);
+            self.text.clear();
+            ends.clear();
         }
         Ok(())
     }
@@ -134,11 +191,11 @@ impl<'a> ColumnMapper<'a> {
             ranks.iter().filter(is_rare).map(|rank| both.rare.before(*rank as usize) as u32).collect()
         };
         self.map(&both.rest, &rare, mapper, &mut results)?;
-        let mut next = both.count;
-        out.extend(ranks.iter().map(|rank| {
-            let code = usize::from(both.indexes[*rank as usize]);
-            let result = results[std::hint::select_unpredictable(code >= both.count, next, code)];
-            next += usize::from(code >= both.count);
+        let (mut next, common, indexes, results) = (both.count, both.count, both.indexes, results.as_slice());
+        out.extend(ranks.iter().map(move |rank| {
+            let code = usize::from(indexes[*rank as usize]);
+            let result = results[std::hint::select_unpredictable(code >= common, next, code)];
+            next += usize::from(code >= common);
             result
         }));
         Ok(())
@@ -165,12 +222,16 @@ impl<'a> ColumnMapper<'a> {
         };
         let is_exact = least.unsigned_abs().saturating_add(numbers.upper_bound()) <= EXACT_FLOAT_MAX;
         let Some(zero) = mapper.number(0.0).filter(|_| is_exact && requested == numbers.len()) else { return false };
-        let (start, mut are_numbers) = (out.len(), true);
-        out.extend(numbers.all().into_iter().map(|number| {
-            let result = mapper.number(least.wrapping_add_unsigned(number) as f64 / unit);
+        let (start, mut are_numbers, mut floats) = (out.len(), true, numbers.floats(least as f64));
+        if unit > 1.0 {
+            floats.iter_mut().for_each(|float| *float /= unit);
+        }
+        out.resize(start + requested, zero);
+        for (out, float) in out[start..].iter_mut().zip(floats) {
+            let result = mapper.number(float);
             are_numbers &= result.is_some();
-            result.unwrap_or(zero)
-        }));
+            *out = result.unwrap_or(zero);
+        }
         out.truncate(if are_numbers { start + requested } else { start });
         are_numbers
     }
@@ -308,10 +369,17 @@ impl<'a> ColumnMapper<'a> {
     /// Maps the value that has been built, and starts the next.
     #[inline]
     pub(in super::super) fn map_appended<M: ValueMapper>(&mut self, mapper: &mut M) -> Result<M::Output, BlockError> {
-        self.decoded += self.text.len();
-        let text = std::str::from_utf8(&self.text).ok().filter(|_| self.decoded <= BLOCK_DECOMPRESSED_BYTES_MAX);
-        let result = mapper.text(text.ok_or_else(malformed)?);
+        let result = mapper.text(self.appended()?);
         self.text.clear();
         Ok(result)
+    }
+
+    #[inline]
+    fn appended(&mut self) -> Result<&str, BlockError> {
+        self.decoded += self.text.len();
+        std::str::from_utf8(&self.text)
+            .ok()
+            .filter(|_| self.decoded <= BLOCK_DECOMPRESSED_BYTES_MAX)
+            .ok_or_else(malformed)
     }
 }

@@ -63,7 +63,8 @@ pub(super) use find::{MatchVerdict, MatchedPositions, ValuePredicate, ValueSearc
 pub(super) use map::ColumnMapper;
 pub use map::ValueMapper;
 pub(super) use read::VariableValues;
-pub(super) use value::{PackedValue, SLACK, ValueInterner, overwrite};
+pub(super) use value::{PackedValue, ValueInterner};
+pub use value::{SLACK, overwrite};
 pub(super) use write::ValuesEncoder;
 
 const CONSTANT: u8 = 0;
@@ -232,6 +233,14 @@ impl ValuesReader {
     /// Preloads all strings, for callers that will read every one.
     pub(super) fn read_texts(&self) -> Result<(), BlockError> {
         self.texts().map(drop)
+    }
+
+    /// Returns all strings, unless that would mean decoding their templates.
+    fn decoded_texts(&self) -> Result<Option<&DecodedStrings>, BlockError> {
+        match self.columns.texts {
+            StringStorage::Whole(..) => self.texts().map(Some),
+            StringStorage::Lines(_) => Ok(self.texts.get()),
+        }
     }
 
     /// Returns all strings, decoding them on first use.

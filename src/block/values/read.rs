@@ -268,6 +268,13 @@ impl VariableValues<'_> {
     ) -> Result<(), BlockError> {
         match self {
             Self::Constant(_, count) => out.extend(std::iter::repeat_n(self.value(0, pool)?, *count)),
+            Self::Numbers(digits, least, numbers)
+                if let Some(bytes) = numbers.bytes().filter(|all| all.len() > 2 * 256) =>
+            {
+                let texts: [_; 256] =
+                    std::array::from_fn(|byte| PackedValue::of_number(least.wrapping_add(byte as u64), *digits, pool));
+                out.extend(bytes.iter().map(|byte| texts[usize::from(*byte)]));
+            }
             Self::Numbers(digits, least, numbers) => numbers.each(
                 0..numbers.len(),
                 #[inline(always)]
@@ -280,6 +287,14 @@ impl VariableValues<'_> {
             }
             Self::Decimals(.., numbers) => self.decode_each(numbers.len(), pool, out)?,
             Self::Hex(digits, bytes) => self.decode_each(bytes.len() / digits.div_ceil(2), pool, out)?,
+            Self::Texts(first, count, texts) if let Some(all) = texts.stored.decoded_texts()? => {
+                let ends = all.ends.get(*first..first + count).ok_or_else(malformed)?;
+                let mut start = first.checked_sub(1).map_or(0, |before| all.ends[before]);
+                out.extend(ends.iter().map(|end| {
+                    let start = std::mem::replace(&mut start, *end);
+                    PackedValue::of_text(&all.bytes[start as usize..], (end - start) as usize, pool)
+                }));
+            }
             Self::Texts(_, count, _) => self.decode_each(*count, pool, out)?,
             Self::SearchResults(_) => unreachable!("search results cannot be decoded"),
             Self::Dictionary(dictionary, count, index) => {
@@ -345,13 +360,17 @@ impl<'a> PartialDictionary<'a> {
     }
 }
 
-fn write_hex(digits: usize, bytes: &[u8], at: usize, out: &mut Vec<u8>) {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let each = digits.div_ceil(2);
-    let from = out.len();
-    out.resize(from + 2 * each, 0);
-    for (two, pair) in out[from..].as_chunks_mut().0.iter_mut().zip(&bytes[at * each..(at + 1) * each]) {
-        *two = [DIGITS[usize::from(pair >> 4)], DIGITS[usize::from(pair & 15)]];
-    }
-    out.truncate(from + digits);
+#[inline]
+pub(super) fn write_hex(digits: usize, bytes: &[u8], at: usize, out: &mut Vec<u8>) {
+    let (each, end) = (digits.div_ceil(2), out.len() + digits);
+    // Arithmetic on a fixed number of bytes is vectorized, unlike a table lookup.
+    let spell = |byte: u8| {
+        let nibbles = u16::from(byte >> 4) | u16::from(byte & 15) << 8;
+        let are_letters = ((nibbles + 0x0606) >> 4) & 0x0101;
+        (nibbles + u16::from_le_bytes(*b"00") + are_letters * u16::from(b'a' - b'9' - 1)).to_le_bytes()
+    };
+    let (eights, rest) = bytes[at * each..(at + 1) * each].as_chunks::<8>();
+    eights.iter().for_each(|eight| out.extend_from_slice(eight.map(spell).as_flattened()));
+    rest.iter().for_each(|byte| out.extend_from_slice(&spell(*byte)));
+    out.truncate(end);
 }

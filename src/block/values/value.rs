@@ -9,7 +9,7 @@ use super::DIGITS_MAX;
 /// The most bytes that a `PackedValue` holds inline. Longer values are stored in a separate buffer.
 const SHORT_MAX: usize = 7;
 /// Short strings are copied in one chunk of this many bytes to avoid calling `memcpy`, so buffers need this much padding.
-pub(in super::super) const SLACK: usize = 32;
+pub const SLACK: usize = 32;
 /// The flag bit that marks a `PackedValue` as a reference into a separate buffer, instead of inline bytes.
 const LONG: u64 = 1 << 63;
 const ZEROS: u64 = u64::from_le_bytes([b'0'; 8]);
@@ -36,6 +36,16 @@ impl PackedValue {
         let len = pool.len() - from;
         let short = Self::short(&pool[from..], len).inspect(|_| pool.truncate(from));
         short.unwrap_or(Self((LONG | (len as u64) << 32 | from as u64).to_le_bytes()))
+    }
+
+    /// Creates a value from the first `len` bytes of `text`.
+    #[inline]
+    pub(super) fn of_text(text: &[u8], len: usize, pool: &mut Vec<u8>) -> Self {
+        Self::short(text, len).unwrap_or_else(|| {
+            let from = pool.len();
+            pool.extend_from_slice(&text[..len]);
+            Self::appended(pool, from)
+        })
     }
 
     /// Formats a number, zero-padded to `digits`.
@@ -132,7 +142,7 @@ fn load_u64(text: &[u8]) -> u64 {
 /// Copies the first `len` bytes of `text` to the start of `out` and returns the rest of `out`. May clobber up to [`SLACK`] bytes of the
 /// rest, because a fixed-size copy avoids a `memcpy` call and branching on the length.
 #[inline(always)]
-pub(in super::super) fn overwrite<'o>(text: &[u8], len: usize, out: &'o mut [u8]) -> &'o mut [u8] {
+pub fn overwrite<'o>(text: &[u8], len: usize, out: &'o mut [u8]) -> &'o mut [u8] {
     match (text.first_chunk::<SLACK>(), out.first_chunk_mut()) {
         (Some(more), Some(front)) if len <= SLACK => *front = *more,
         _ => copy(&text[..len], out),
