@@ -54,7 +54,7 @@ impl SeriesPartition {
             BucketUse::Only(bits) => bits[(hash as usize / 8) & (bits.len() - 1)] >> (hash % 8) & 1 == 1,
             BucketUse::None | BucketUse::Bound(_) => true,
         };
-        is_candidate && self.hashes.contains(&hash.into())
+        is_candidate & (u64::from(hash) >= self.hashes.start) & (u64::from(hash) < self.hashes.end)
     }
 }
 

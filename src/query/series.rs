@@ -6,6 +6,7 @@
 
 use millpond_base::label::Labels;
 use millpond_block::intern_table::InternTable;
+use millpond_block::{SLACK, overwrite};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ast::LabelGrouping;
@@ -72,6 +73,12 @@ impl SeriesKeys {
         &self.bytes[series.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[series]]
     }
 
+    #[inline]
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+        let (bytes, mut start) = (self.bytes.as_slice(), 0);
+        self.ends.iter().map(move |end| &bytes[std::mem::replace(&mut start, *end)..*end])
+    }
+
     pub fn labels(&self, series: usize) -> Labels {
         Labels::new(pairs_of(self.get(series)))
     }
@@ -87,6 +94,24 @@ impl SeriesKeys {
     pub fn push_label(&mut self, name: &str, value: &str) {
         push_label(&mut self.bytes, name, value);
         self.ends.push(self.bytes.len());
+    }
+
+    /// Like [`Self::push_label`], for each of the consecutive values in `text` that end at `ends`.
+    pub fn push_labels(&mut self, name: &str, text: &str, ends: &[usize]) {
+        let (prefix, used) = ([name.as_bytes(), &[TERMINATOR; SLACK]].concat(), self.bytes.len());
+        let room = used + ends.len() * (name.len() + 2) + text.len() + SLACK;
+        self.bytes.resize(room, 0);
+        let (mut free, mut start) = (&mut self.bytes[used..], 0);
+        for end in ends {
+            if start < *end {
+                free = overwrite(&text.as_bytes()[start..], end - start, overwrite(&prefix, name.len() + 1, free));
+                free[0] = TERMINATOR;
+                (free, start) = (&mut free[1..], *end);
+            }
+            self.ends.push(room - free.len());
+        }
+        let used = room - free.len();
+        self.bytes.truncate(used);
     }
 
     /// Appends the key of the series with the labels of all `keys`, which must be in order of their names.

@@ -113,7 +113,7 @@ fn damaged(mutator: &mut Mutator, good: &Bytes) -> (&'static str, Vec<u8>) {
 }
 
 /// Filters and groups the rows on columns, as a metric query does. Returns `None` on any error.
-fn run_on_columns(mutator: &mut Mutator, records: &RecordReader, value: &str) -> Option<Vec<u32>> {
+fn run_on_columns(mutator: &mut Mutator, records: &RecordReader, value: &str) -> Option<()> {
     let stages = PIPELINES[mutator.below(PIPELINES.len())].replace("VALUE", &serde_json::to_string(value).ok()?);
     let LogQlExpr::Logs(logs) = plan::parse(&format!("{{a=\"b\"}} {stages}")).ok()? else { return None };
     let pipeline = LogPipeline::new(&logs.stages).ok()?;
@@ -121,7 +121,10 @@ fn run_on_columns(mutator: &mut Mutator, records: &RecordReader, value: &str) ->
     let mut plan = ColumnarPlan::for_metric(&pipeline, None, grouping.as_ref());
     let mut columns = plan.run(&pipeline, records, &RowSelection::all(records.len() as u32)).ok()?;
     columns.defer_errors();
-    columns.series(grouping.as_ref(), None, |keys| SeriesIndex::<()>::default().numbers(keys)).ok()
+    columns
+        .series(grouping.as_ref(), None, |keys| SeriesIndex::<()>::default().numbers(keys))
+        .ok()
+        .map(|series| series.count(0..columns.rows().len(), |_, _| {}))
 }
 
 /// Runs the operations that queries use, ignoring their results.

@@ -1,6 +1,7 @@
 //! Assigns the rows of a batch or block to series, from the columns of the labels that a metric query groups by.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use millpond_base::label::{Labels, label_name};
 use millpond_base::limits::{SCAN_GROUP_KEY_BYTES_MAX, SCAN_GROUP_VALUES_MAX};
@@ -12,6 +13,67 @@ use crate::series::{SeriesKeys, key_of};
 
 /// The series of a combination of values is cached if there are at most this many combinations per row.
 const CACHED_COMBINATIONS_PER_ROW: usize = 4;
+/// Values are sorted by series if each has this many on average.
+const SORTED_ROWS_PER_CODE: usize = 32;
+
+/// The series of a list of rows. The rows with one code can be added to their series in one step.
+#[derive(Default)]
+pub struct RowSeries {
+    /// Each row's position in `numbers`.
+    codes: Vec<u32>,
+    numbers: Vec<u32>,
+}
+
+impl RowSeries {
+    #[inline]
+    pub fn get(&self, row: usize) -> u32 {
+        self.numbers[self.codes[row] as usize]
+    }
+
+    fn rows_per_code(&self, rows: Range<usize>) -> Vec<usize> {
+        let mut counts = vec![0; self.numbers.len()];
+        match counts.as_mut_slice() {
+            [only] => *only = rows.len(),
+            counts => self.codes[rows].iter().for_each(|code| counts[*code as usize] += 1),
+        }
+        counts
+    }
+
+    /// Calls `each` with a series and a number of its rows, until all `rows` are counted.
+    #[inline]
+    pub fn count(&self, rows: Range<usize>, mut each: impl FnMut(u32, usize)) {
+        if rows.len() < self.numbers.len() {
+            return rows.for_each(|row| each(self.get(row), 1));
+        }
+        let counts = self.numbers.iter().zip(self.rows_per_code(rows));
+        counts.filter(|(_, count)| *count > 0).for_each(|(series, count)| each(*series, count));
+    }
+
+    /// Like [`Self::count`], with the values of those rows.
+    #[inline]
+    pub fn group(&self, rows: Range<usize>, values: &[f64], mut each: impl FnMut(u32, &[f64])) {
+        let (codes, mut values) = (&self.codes[rows.clone()], &values[rows.clone()]);
+        if let [only] = self.numbers[..] {
+            return each(only, values);
+        }
+        if rows.len() < SORTED_ROWS_PER_CODE * self.numbers.len() || codes.is_sorted() {
+            for run in codes.chunk_by(|a, b| a == b) {
+                each(self.numbers[run[0] as usize], values.split_off(..run.len()).expect("every row has a value"));
+            }
+            return;
+        }
+        // A counting sort. Each code's start becomes its end.
+        let (mut next, mut sorted, mut start) = (self.rows_per_code(rows), vec![0.0; values.len()], 0);
+        next.iter_mut().fold(0, |start, count| start + std::mem::replace(count, start));
+        for (code, value) in codes.iter().zip(values) {
+            sorted[next[*code as usize]] = *value;
+            next[*code as usize] += 1;
+        }
+        for (series, end) in self.numbers.iter().zip(next) {
+            each(*series, &sorted[std::mem::replace(&mut start, end)..end]);
+        }
+    }
+}
 
 impl LabelColumns<'_> {
     /// Returns the sorted names of the labels that identify a series, or `None` if they cannot be read from columns.
@@ -43,17 +105,17 @@ impl LabelColumns<'_> {
         Ok((names.len() * self.rows.len() <= SCAN_GROUP_VALUES_MAX).then_some(names))
     }
 
-    /// Returns each row's series number. `number` assigns them, and may also get series without rows. `unwrapped` names the label that `unwrap`
+    /// Returns the series of the rows. `number` assigns their numbers, and may also get series without rows. `unwrapped` names the label that `unwrap`
     /// consumed. If the series cannot be determined from columns, defers all rows. No row may have an error.
     pub fn series(
         &mut self,
         grouping: Option<&LabelGrouping>,
         unwrapped: Option<&str>,
         number: impl FnOnce(&SeriesKeys) -> Vec<u32>,
-    ) -> Result<Vec<u32>, BlockError> {
+    ) -> Result<RowSeries, BlockError> {
         let Some(names) = self.group_names(grouping, unwrapped)?.filter(|_| !self.rows.is_empty()) else {
             self.defer_all();
-            return Ok(Vec::new());
+            return Ok(RowSeries::default());
         };
         // Every row may get a key, so long names and stream labels could multiply.
         let key_bytes =
@@ -61,23 +123,21 @@ impl LabelColumns<'_> {
         let streams = self.records.streams();
         if streams.iter().any(|stream| key_bytes(&stream.labels) * self.rows.len() > SCAN_GROUP_KEY_BYTES_MAX) {
             self.defer_all();
-            return Ok(Vec::new());
+            return Ok(RowSeries::default());
         }
         let mut columns = Vec::with_capacity(names.len());
         for name in &names {
             let mut labels = LabelList::new(name);
             columns.push((self.map_record_label(name, &self.rows, &mut labels)?, labels));
         }
-        let (mut key_of_row, keys) = match <[_; 1]>::try_from(columns) {
+        let (codes, keys) = match <[_; 1]>::try_from(columns) {
             Ok([(codes, labels)]) if streams.iter().all(|stream| stream.labels.get(labels.name).is_none()) => {
                 (codes, labels.keys)
             }
             Ok(columns) => self.combined_keys(&columns),
             Err(columns) => self.combined_keys(&columns),
         };
-        let series = number(&keys);
-        key_of_row.iter_mut().for_each(|key| *key = series[*key as usize]);
-        Ok(key_of_row)
+        Ok(RowSeries { codes, numbers: number(&keys) })
     }
 
     /// Joins the rows' labels and their streams' into series keys. Returns each row's position in the list of keys, and that list.
@@ -153,5 +213,11 @@ impl ValueMapper for LabelList<'_> {
         }
         self.keys.push_label(self.name, value);
         self.keys.len() as u32 - 1
+    }
+
+    fn texts(&mut self, text: &str, ends: &[usize], out: &mut Vec<u32>) {
+        let first = self.keys.len() as u32;
+        self.keys.push_labels(self.name, text, ends);
+        out.extend(first..self.keys.len() as u32);
     }
 }

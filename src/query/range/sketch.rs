@@ -58,11 +58,11 @@ impl QuantileSketch {
         if 2 * self.used >= self.slots.len() {
             self.grow();
         }
-        // Multiplying by the golden ratio spreads consecutive keys evenly.
-        let hash = (entry >> COUNT_BITS).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let mut at = (hash >> (u64::BITS - self.slots.len().ilog2())) as usize;
+        // Similar values get neighbouring slots, and so share cache lines. Double hashing leaves such a cluster quickly.
+        let (key, mask) = (entry >> COUNT_BITS, self.slots.len() - 1);
+        let mut at = key as usize & mask;
         while self.slots[at] ^ entry > COUNT && self.slots[at] != 0 {
-            at = (at + 1) & (self.slots.len() - 1);
+            at = (at + ((key.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) as usize | 1)) & mask;
         }
         self.used += usize::from(self.slots[at] == 0);
         self.slots[at] = entry & !COUNT | ((self.slots[at] & COUNT) + (entry & COUNT)).min(COUNT);

@@ -99,10 +99,9 @@ impl Aggregates {
         self.samples += 1;
     }
 
-    /// Adds values whose positions the aggregates do not need.
+    /// Adds values whose positions the aggregates do not need to a series inside the partition.
     fn add_values(&mut self, series: u32, range: PointRange, values: &[f64]) {
-        let (one_by_one, at_once) =
-            values.split_at(if values.len() < VALUES_AT_ONCE_MIN || !is_inside(series) { values.len() } else { 1 });
+        let (one_by_one, at_once) = values.split_at(if values.len() < VALUES_AT_ONCE_MIN { values.len() } else { 1 });
         for value in one_by_one {
             self.add(series, range, UnwrappedSample { timestamp: 0, shard: 0, offset: 0, value: *value });
         }
@@ -187,15 +186,22 @@ impl UnwrapAggregator {
             self.windows.split_rows(chunk, rows, |positions, range| {
                 for at in positions {
                     let (timestamp, offset) = (times[rows[at] as usize], offsets[rows[at] as usize]);
-                    aggregates.add(series[at], range, UnwrappedSample { timestamp, shard, offset, value: values[at] });
+                    aggregates.add(
+                        series.get(at),
+                        range,
+                        UnwrappedSample { timestamp, shard, offset, value: values[at] },
+                    );
                 }
             })?;
         } else {
             self.windows.split_rows(chunk, rows, |positions, range| {
-                let mut rest = &values[positions.clone()];
-                for run in series[positions].chunk_by(|a, b| a == b) {
-                    aggregates.add_values(run[0], range, rest.split_off(..run.len()).expect("every row has a value"));
-                }
+                series.group(positions, &values, |series, values| {
+                    if is_inside(series) {
+                        aggregates.add_values(series, range, values);
+                    } else {
+                        values.iter().for_each(|value| aggregates.index.bounds.add(series, *value));
+                    }
+                });
             })?;
         }
         Ok(columns.deferred())

@@ -43,7 +43,7 @@ impl SeriesCounts {
     }
 
     /// Adds a number of records and their line bytes to a series.
-    #[inline]
+    #[inline(always)]
     fn add(&mut self, points: EvalPoints, series: u32, range: PointRange, amounts: (usize, usize)) {
         if let Some(counts) = self.index.value_or_bound(series, amounts.0.max(amounts.1) as f64) {
             counts.add(points.count, range, amounts, &mut self.held);
@@ -260,13 +260,16 @@ impl WindowCounter {
         let series = chunk
             .with_location(columns.series(self.grouping.as_ref(), None, |keys| self.series.index.numbers(keys)))?;
         let mut lengths = Vec::new();
-        if self.bytes_of_lines && !series.is_empty() {
+        if self.bytes_of_lines && !columns.rows().is_empty() {
             let counted = RowSelection::of_rows(columns.rows());
             chunk.with_location(chunk.records.visit_lines(&counted, &mut |_, line| lengths.push(line.len())))?;
         }
         self.windows.split_rows(chunk, columns.rows(), |positions, range| {
-            for at in positions {
-                self.series.add(self.windows.points, series[at], range, (1, lengths.get(at).copied().unwrap_or(0)));
+            let mut add = |series, amounts| self.series.add(self.windows.points, series, range, amounts);
+            if self.bytes_of_lines {
+                positions.for_each(|at| add(series.get(at), (1, lengths[at])));
+            } else {
+                series.count(positions, |series, rows| add(series, (rows, 0)));
             }
         })?;
         Ok(columns.deferred())

@@ -32,12 +32,16 @@ impl<T: Default> PartitionIndex<T> {
     }
 
     pub(super) fn numbers(&mut self, keys: &SeriesKeys) -> Vec<u32> {
-        if self.partition.is_none() {
-            return self.inside.numbers(keys);
+        let Some(partition) = &self.partition else { return self.inside.numbers(keys) };
+        let mut numbers: Vec<u32> = keys.iter().map(|key| partition.hash(key, &mut self.buffer)).collect();
+        // Without a branch, because hashes are unpredictable.
+        let (mut positions, mut found, mut inside) = (vec![0; keys.len()], 0, SeriesKeys::default());
+        for (at, hash) in numbers.iter_mut().enumerate() {
+            positions[found] = at;
+            found += usize::from(partition.contains(*hash));
+            *hash |= OUTSIDE;
         }
-        let mut numbers: Vec<u32> = (0..keys.len()).map(|at| self.outside_number(keys.get(at)).unwrap_or(0)).collect();
-        let (positions, mut inside): (Vec<_>, _) =
-            ((0..keys.len()).filter(|at| numbers[*at] == 0).collect(), SeriesKeys::default());
+        positions.truncate(found);
         positions.iter().for_each(|at| inside.push(keys.get(*at)));
         positions.into_iter().zip(self.inside.numbers(&inside)).for_each(|(at, number)| numbers[at] = number);
         numbers
