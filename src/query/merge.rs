@@ -309,6 +309,11 @@ impl ResultMerger {
         Ok(has_more)
     }
 
+    /// Returns true if further passes are faster than repeating this one's reads one at a time, once they have run out of memory.
+    pub fn prefers_passes(&self) -> bool {
+        matches!(&self.state, MergeState::Metric(metric) if metric.prefers_passes())
+    }
+
     /// Computes the final result.
     ///
     /// # Errors

@@ -85,14 +85,26 @@ impl BucketBounds {
 
     pub(crate) fn merge(&mut self, other: &Self) {
         for (bound, more) in self.0.as_chunks_mut().0.iter_mut().zip(other.0.as_chunks().0) {
-            raise(bound, f32::from_le_bytes(*more).into());
+            let sum = (f32::from_le_bytes(*bound) + f32::from_le_bytes(*more)).to_bits();
+            *bound = (sum + u32::from(sum > 0 && sum < f32::INFINITY.to_bits())).to_le_bytes();
         }
     }
 
-    /// Returns a bit for each bucket, which is set if its bound `suffices`.
-    pub(crate) fn select(&self, suffices: impl Fn(f64) -> bool) -> Vec<u8> {
-        let add_bit = |bits: u8, bound: &[u8; 4]| bits << 1 | u8::from(suffices(f32::from_le_bytes(*bound).into()));
-        self.0.as_chunks().0.chunks(8).map(|eight| eight.iter().rev().fold(0, add_bit)).collect()
+    /// Returns a bit for each bucket, which is set for about `count` of the highest bounds that suffice, or `None` if no bound does.
+    /// Those buckets are not returned again.
+    pub(crate) fn take_highest(&mut self, count: usize, suffices: impl Fn(f64) -> bool) -> Option<Vec<u8>> {
+        // The bits of positive floats sort as the floats do. Zero marks a bucket without series, or one that was taken.
+        let bounds = self.0.as_chunks_mut().0;
+        let open = bounds.iter().map(|bound| u32::from_le_bytes(*bound));
+        let mut open: Vec<u32> = open.filter(|bits| *bits > 0 && suffices(f32::from_bits(*bits).into())).collect();
+        let last = open.len().min(count).checked_sub(1)?;
+        let lowest = *open.select_nth_unstable_by(last, |a, b| b.cmp(a)).1;
+        let mut bits = vec![0; bounds.len() / 8];
+        for (at, bound) in bounds.iter_mut().enumerate().filter(|(_, bound)| u32::from_le_bytes(**bound) >= lowest) {
+            bits[at / 8] |= 1 << (at % 8);
+            *bound = [0; 4];
+        }
+        Some(bits)
     }
 }
 

@@ -170,6 +170,7 @@ impl Querier {
         let Some(running) = self.queries.get_mut(&ticket) else { return };
         let handled = match outcome {
             Ok(part) => running.add_result(read, *part),
+            Err(error) if error.is_too_large() && running.results.gather.prefers_passes() => Err(error),
             Err(error) => match running.schedule.failed(read, &error) {
                 FailureOutcome::Retried => {
                     tracing::debug!(name: "range_failed", %error, "an attempt at a split read failed");

@@ -157,6 +157,12 @@ impl MetricMerger {
         self.pass.bytes + self.pass.bounds.bytes() + of_stage + self.known_bytes
     }
 
+    /// See [`super::ResultMerger::prefers_passes`].
+    pub(super) fn prefers_passes(&self) -> bool {
+        let is_first = self.limits.may_partition && self.stage.is_none() && self.pass.reads.len() == 1;
+        is_first && self.remaining.first_stage(0).is_some_and(|stage| self.is_top_of_sums(&stage))
+    }
+
     /// See [`super::ResultMerger::end_pass`].
     pub(super) fn end_pass(&mut self, outcome: Result<(), QueryError>) -> Result<bool, QueryError> {
         let pass = take(&mut self.pass);
@@ -267,10 +273,12 @@ impl MetricMerger {
             running.bounds = pass.bounds;
         }
         let cutoff = running.reducer.cutoff();
-        let candidates = running.bounds.select(|bound| cutoff.is_none_or(|cutoff| windows.of_sum(bound) >= cutoff));
+        let suffices = |bound| cutoff.is_none_or(|cutoff| windows.of_sum(bound) >= cutoff);
         let free = limits.bytes.saturating_sub(running.reducer.bytes() + running.bounds.bytes() + self.known_bytes);
         // The rest is for the reads in flight.
-        if running.planner.advance(pass.bytes, free / 3 * 2, candidates) {
+        if running.planner.advance(pass.bytes, free / 3 * 2)
+            || running.planner.next_buckets(&mut running.bounds, suffices)
+        {
             self.stage = Some(running);
             return Ok(());
         }

@@ -4,12 +4,14 @@
 use millpond_base::limits::{PARTITION_BUCKETS_MAX, PARTITIONS_MAX};
 
 use crate::ast::LabelGrouping;
-use crate::partition::{BucketUse, HASHES, SeriesPartition};
+use crate::partition::{BucketBounds, BucketUse, HASHES, SeriesPartition};
 
 /// By this factor a partition shrinks if it does not fit.
 const NARROWING: u64 = 4;
-/// A pass that collects bounds reads one in this many series, which is enough for a cutoff.
-const SAMPLE: u64 = 64;
+/// A top list first reads one in this many buckets, those with the highest bounds. Their series mostly rule out all others.
+const FIRST_BUCKETS: usize = 256;
+/// By this factor the number of buckets grows while others remain.
+const WIDENING: usize = 16;
 /// The query's memory for each bucket, so that the bounds of eight concurrent reads take half of it.
 const BYTES_PER_BUCKET: usize = 64;
 
@@ -20,8 +22,8 @@ pub(super) struct PassPlanner {
     /// Keeps the width below the last one that failed, for a while. The size of a message or a scan may have been the cause.
     width_max: u64,
     buckets: BucketUse,
-    /// The number of buckets that are read.
-    candidates: u64,
+    /// The number of buckets to read next.
+    candidates: usize,
 }
 
 impl PassPlanner {
@@ -31,20 +33,20 @@ impl PassPlanner {
         Self { start: 0, width, width_max: HASHES, buckets: BucketUse::None, candidates: 0 }
     }
 
-    /// Begins with a pass that collects bounds, for a query with this much memory.
+    /// Begins with a pass that collects only bounds, for a query with this much memory.
     pub(super) fn with_bounds(bytes: usize) -> Self {
         let buckets: usize = 1 << (bytes / BYTES_PER_BUCKET).clamp(8, PARTITION_BUCKETS_MAX).ilog2();
-        Self {
-            width: HASHES / SAMPLE,
-            buckets: BucketUse::Bound(buckets),
-            candidates: buckets as u64,
-            ..Self::new(true)
-        }
+        let candidates = buckets.div_ceil(FIRST_BUCKETS);
+        Self { start: HASHES, width: 0, width_max: 0, buckets: BucketUse::Bound(buckets), candidates }
     }
 
     pub(super) fn partition(&self, labels: Option<LabelGrouping>) -> Option<SeriesPartition> {
         let hashes = self.start..self.start + self.width;
-        (self.width < HASHES).then(|| SeriesPartition { labels, hashes, buckets: self.buckets.clone() })
+        (self.width < HASHES || self.buckets != BucketUse::None).then(|| SeriesPartition {
+            labels,
+            hashes,
+            buckets: self.buckets.clone(),
+        })
     }
 
     /// Returns false if the partition is too small to be the cause of a failure.
@@ -54,23 +56,20 @@ impl PassPlanner {
     }
 
     /// Moves on from a pass that took `used` bytes to one that should take `wanted`. Returns false after the last one.
-    /// `candidates` has a bit for each bucket, if there are bounds.
-    pub(super) fn advance(&mut self, used: usize, wanted: usize, candidates: Vec<u8>) -> bool {
+    pub(super) fn advance(&mut self, used: usize, wanted: usize) -> bool {
         self.start += self.width;
-        let mut thinning = 1.0;
-        if !candidates.is_empty() {
-            let count: u64 = candidates.iter().map(|bits| u64::from(bits.count_ones())).sum();
-            if count == 0 {
-                return false;
-            }
-            thinning = self.candidates as f64 / count as f64;
-            (self.candidates, self.buckets) = (count, BucketUse::Only(candidates));
-        }
         let left = HASHES - self.start;
-        self.width_max = ((self.width_max as f64 * thinning * 1.125) as u64).min(HASHES);
-        let fitting = (self.width as f64 * thinning * wanted as f64 / used.max(1) as f64) as u64;
+        self.width_max = (self.width_max + self.width_max / 8).min(HASHES);
+        let fitting = (self.width as f64 * wanted as f64 / used.max(1) as f64) as u64;
         let passes = left.div_ceil(fitting.min(self.width_max).max(HASHES / PARTITIONS_MAX));
         self.width = left.div_ceil(passes.max(1));
         left > 0
+    }
+
+    /// Starts over with the highest buckets that were not read yet. Returns false if no bound `suffices`.
+    pub(super) fn next_buckets(&mut self, bounds: &mut BucketBounds, suffices: impl Fn(f64) -> bool) -> bool {
+        let Some(bits) = bounds.take_highest(self.candidates, suffices) else { return false };
+        *self = Self { buckets: BucketUse::Only(bits), candidates: self.candidates * WIDENING, ..Self::new(false) };
+        true
     }
 }
