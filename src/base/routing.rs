@@ -224,7 +224,7 @@ pub fn may_be_split(streams: &[StreamRecords], bytes_max: usize) -> bool {
         let of_records: usize = records.iter().map(|record| record_cost(record) + LEVEL_DIFFERENCE).sum();
         labels.raw_bytes() + FIELD_BYTES * labels.len() + of_records
     };
-    streams.iter().map(of_stream).sum::<usize>() > bytes_max
+    streams.iter().map(of_stream).try_fold(bytes_max, usize::checked_sub).is_none()
 }
 
 /// Assigns each part of a request to a shard, based only on the idempotency key and the part's number.

@@ -111,7 +111,10 @@ pub(super) struct BatchColumnsBuilder {
     fields: Vec<u8>,
     values: Vec<u8>,
     lines: Vec<u8>,
-    names: BTreeMap<Box<[u8]>, u64>,
+    /// The number of each name, and its place in `name_bytes`.
+    names: BTreeMap<Box<[u8]>, (u64, Range<usize>)>,
+    /// The last name at each position of a row, which the next row mostly repeats.
+    recent_names: Vec<(u64, Range<usize>)>,
     name_bytes: Vec<u8>,
     last: i64,
 }
@@ -132,23 +135,27 @@ impl BatchColumnsBuilder {
         self.lines.extend_from_slice(line);
         self.spans.raw += line.len() as u64;
         put(&mut self.fields, metadata.len() as u64);
-        for (name, value) in metadata {
-            self.push_field(name, value);
+        for (at, (name, value)) in metadata.enumerate() {
+            self.push_field(at, name, value);
         }
     }
 
-    fn push_field(&mut self, name: &[u8], value: &[u8]) {
-        let id = match self.names.get(name) {
-            Some(id) => *id,
-            None => {
-                let id = self.names.len() as u64;
-                self.names.insert(name.into(), id);
-                put(&mut self.name_bytes, name.len() as u64);
-                self.name_bytes.extend_from_slice(name);
-                id
-            }
-        };
-        put(&mut self.fields, id);
+    fn intern_name(&mut self, name: &[u8]) -> (u64, Range<usize>) {
+        self.names.get(name).cloned().unwrap_or_else(|| {
+            put(&mut self.name_bytes, name.len() as u64);
+            let new = (self.names.len() as u64, self.name_bytes.len()..self.name_bytes.len() + name.len());
+            self.name_bytes.extend_from_slice(name);
+            self.names.insert(name.into(), new.clone());
+            new
+        })
+    }
+
+    fn push_field(&mut self, at: usize, name: &[u8], value: &[u8]) {
+        if self.recent_names.get(at).is_none_or(|(_, place)| self.name_bytes[place.clone()] != *name) {
+            self.recent_names.resize(self.recent_names.len().max(at + 1), Default::default());
+            self.recent_names[at] = self.intern_name(name);
+        }
+        put(&mut self.fields, self.recent_names[at].0);
         put(&mut self.fields, value.len() as u64);
         self.values.extend_from_slice(value);
         self.spans.raw += (name.len() + value.len()) as u64;
@@ -177,6 +184,7 @@ impl BatchColumnsBuilder {
         let Self { times, lengths, fields, values, lines, name_bytes, .. } = self;
         [times, lengths, fields, values, lines, name_bytes].into_iter().for_each(Vec::clear);
         self.names.clear();
+        self.recent_names.clear();
         self.last = 0;
     }
 }

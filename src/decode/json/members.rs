@@ -120,7 +120,9 @@ impl<'b> JsonMemberParser<'b> {
 
 /// Parses the object at the start of `json`, which must be a slice of `body`. Also returns the remaining text, without leading whitespace.
 pub(crate) fn read<'b>(body: &'b Bytes, json: &'b str) -> Option<(JsonObjectMembers, &'b str)> {
-    let (mut cursor, mut document) = (JsonMemberParser { body, rest: json }, JsonObjectMembers(Vec::with_capacity(8)));
+    // Growing the list takes longer than parsing several members.
+    let members = Vec::with_capacity((json.len() / 20).clamp(8, 32));
+    let (mut cursor, mut document) = (JsonMemberParser { body, rest: json }, JsonObjectMembers(members));
     cursor.eat('{')?;
     let mut more = !cursor.rest.starts_with('}');
     while more {
