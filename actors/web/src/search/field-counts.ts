@@ -7,6 +7,8 @@ import { fetchPage, type Line, type SearchRequest } from "./records";
 /** The most keys that one request can count. */
 const KEYS_MAX = 64;
 const SAMPLE_LINES = 500;
+/** A count that ends sooner needs no sample. */
+const SAMPLE_AFTER_MS = 300;
 
 export interface Numbers {
   unit: Unit;
@@ -40,6 +42,24 @@ export interface FieldCounts {
 
 export const countFields = (search: SearchRequest, parameters: Parameters, signal: AbortSignal): Promise<FieldCounts> =>
   searchRequest("fields", search, parameters, signal);
+
+/** Counts the fields in the time that the first lines span, to show while the whole result is counted. */
+export async function countSample(
+  search: SearchRequest,
+  lines: Line[],
+  keys: string,
+  signal: AbortSignal,
+): Promise<FieldCounts | undefined> {
+  const times = lines
+    .slice(0, SAMPLE_LINES)
+    .map(({ at }) => at)
+    .sort((one, other) => Number(one - other));
+  const [start, last] = [times.at(0), times.at(-1)];
+  if (start === undefined || last === undefined) return undefined;
+  await new Promise((resolve) => setTimeout(resolve, SAMPLE_AFTER_MS));
+  signal.throwIfAborted();
+  return countFields({ ...search, range: { start, end: last + 1n } }, { keys }, signal);
+}
 
 /** Returns the `keys` parameter: the most frequent JSON and logfmt keys of some lines, and what LogQL stages extracted. */
 export function keysOf({ plain }: SearchRequest, lines: Line[]): string {

@@ -8,7 +8,7 @@ import { ErrorMessage } from "../ui/notice";
 import { useRequest } from "../ui/request";
 import { columnsOf, toggledColumns } from "./columns";
 import { Distribution } from "./distribution";
-import { countFields, type FieldCount, keysOf } from "./field-counts";
+import { countFields, countSample, type FieldCount, keysOf } from "./field-counts";
 import { percent } from "./quantity";
 import type { Line, SearchRequest } from "./records";
 import { brief } from "./text";
@@ -125,12 +125,25 @@ export function Fields({ search, lines }: FieldsProps) {
   const [filter, setFilter] = useState("");
   const [showAll, setShowAll] = useState(false);
   const keys = useMemo(() => keysOf(search, lines), [lines]);
-  const { value: counts, errorText } = useRequest((signal) => countFields(search, { keys }, signal), [search, keys]);
+  const { value: whole, errorText } = useRequest((signal) => countFields(search, { keys }, signal), [search, keys]);
+  const { value: sample } = useRequest(
+    async (signal) => (whole ? undefined : countSample(search, lines, keys, signal)),
+    [search, keys, whole, lines.length > 0],
+  );
+  const counts = whole ?? sample;
   const matching = counts?.fields.filter(({ name }) => name.toLowerCase().includes(filter.trim().toLowerCase())) ?? [];
   const shown = showAll ? matching : matching.slice(0, FIELDS_SHOWN);
   return (
     <section class="fields" aria-label="Fields">
-      <h2>Fields {counts && <span class="faint">in {pluralize(counts.records, "line")}</span>}</h2>
+      <h2>
+        Fields{" "}
+        {counts && (
+          <span class="faint">
+            in {!whole && "a sample of "}
+            {pluralize(counts.records, "line")}
+          </span>
+        )}
+      </h2>
       <input
         aria-label="Find a field"
         placeholder="Find a field"
@@ -138,7 +151,7 @@ export function Fields({ search, lines }: FieldsProps) {
         onInput={(event) => setFilter(event.currentTarget.value)}
       />
       <ErrorMessage why={errorText && `Cannot count the fields: ${errorText}`} />
-      {!counts && !errorText && <p class="faint">Counting…</p>}
+      {!whole && !errorText && <p class="faint">Counting all lines…</p>}
       {shown.map((field) => (
         <FieldView key={field.name} search={search} lines={lines} field={field} total={counts?.records ?? 0} />
       ))}
