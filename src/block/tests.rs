@@ -462,18 +462,21 @@ fn field_values() -> impl Strategy<Value = Vec<String>> {
         "-?[1-9][0-9]?(\\.[0-9]{0,2}[1-9])?",
         "[0-9]\\.[0-9]{17}",
         "[0-9a-f]{7}",
+        "[0-9a-f]{19}",
+        "[1-9][0-9]\\.[1-9][0-9]/é[a-c]{1,9}[0-9]",
         "[ab]",
         "user-[0-9]{1,3}",
         "N/A|[0-9]\\.[0-9]{4}",
         "/[ab]{1,9}|[0-9]{1,3}\\.[0-9]{1,3}\\.1|\\PC{0,4}",
     ];
-    prop::sample::select(patterns)
-        .prop_flat_map(|pattern| prop::collection::vec(prop::string::string_regex(pattern).unwrap(), 1..200))
+    // Long columns are decoded in bulk.
+    (prop::sample::select(patterns), prop::sample::select(vec![1..200, 1..200, 500..700]))
+        .prop_flat_map(|(pattern, len)| prop::collection::vec(prop::string::string_regex(pattern).unwrap(), len))
 }
 
 proptest! {
     #[test]
-    fn a_field_is_mapped_and_found_in_any_encoding(values in field_values(), step in 1_usize..4, schemas in 1_usize..5) {
+    fn a_field_is_mapped_and_found_in_any_encoding(values in field_values(), step in 2_usize..4, schemas in 1_usize..5) {
         let record = |(at, value): (usize, &String)| {
             let names = [&["a"][..], &["b", "a"], &["b"], &["a", "a"]][at % schemas];
             let field = |(position, name): (usize, &&str)| ((*name).into(), if position + 1 == names.len() { value } else { "x" }.into());
@@ -481,11 +484,13 @@ proptest! {
         };
         let streams = [StreamRecords { labels: Labels::new([("s", "t")]), records: values.iter().enumerate().map(record).collect() }];
         let batch = EncodedBatch::open(l0::BatchEncoder::new().encode("acme", &streams)).unwrap().records(3).unwrap();
-        check_mapping(&batch, &flat(&streams, 3), step);
+        [1, step].into_iter().for_each(|step| check_mapping(&batch, &flat(&streams, 3), step));
         let mut filters = vec![batch.value_filter().unwrap()];
         for format in [BlockFormat::V3, BlockFormat::V4] {
             let (sorted, block) = seal_as(format, flat(&streams, 3));
-            check_mapping(&SealedBlockReader::open(block.clone()).unwrap().records().unwrap(), &sorted, step);
+            for step in [1, step] {
+                check_mapping(&SealedBlockReader::open(block.clone()).unwrap().records().unwrap(), &sorted, step);
+            }
             prop_assert_eq!(read_l1(block.clone()).unwrap(), sorted);
             filters.push(BloomFilters(block.to_vec().into()));
         }

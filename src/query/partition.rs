@@ -83,6 +83,15 @@ impl BucketBounds {
         }
     }
 
+    /// Reads the buckets of some hashes ahead of [`Self::add`], so that their cache misses overlap.
+    pub(crate) fn read_ahead(&self, hashes: &[u32]) {
+        if let bounds @ [_, ..] = self.0.as_chunks::<4>().0 {
+            std::hint::black_box(
+                hashes.iter().fold(0, |any, hash| any | bounds[*hash as usize & (bounds.len() - 1)][0]),
+            );
+        }
+    }
+
     pub(crate) fn merge(&mut self, other: &Self) {
         for (bound, more) in self.0.as_chunks_mut().0.iter_mut().zip(other.0.as_chunks().0) {
             let sum = (f32::from_le_bytes(*bound) + f32::from_le_bytes(*more)).to_bits();

@@ -238,4 +238,20 @@ mod tests {
             prop_assert_eq!(index.into_sorted(), expected.into_iter().collect::<Vec<_>>());
         }
     }
+
+    #[test]
+    fn labels_that_are_added_at_once_get_the_keys_of_single_ones() {
+        let long = "é".repeat(SLACK);
+        for name in ["a", &long[2..], &long] {
+            let (mut single, mut bulk, mut text, mut ends) =
+                (SeriesKeys::default(), SeriesKeys::default(), String::new(), Vec::new());
+            for value in ["", "x", &long, "", &long[SLACK..], "yz"] {
+                single.push_label(name, value);
+                text.push_str(value);
+                ends.push(text.len());
+            }
+            bulk.push_labels(name, &text, &ends);
+            assert_eq!(bulk, single);
+        }
+    }
 }

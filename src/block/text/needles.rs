@@ -89,6 +89,11 @@ impl SearchStrings {
         Self { finder, texts, template_patterns: OnceLock::new(), fits_a_word, digits }
     }
 
+    /// Returns the length of the shortest search string.
+    pub(in super::super) fn shortest(&self) -> usize {
+        self.texts.iter().map(Vec::len).min().unwrap_or(0)
+    }
+
     pub(super) fn template_patterns(&self) -> &TemplatePatterns {
         self.template_patterns
             .get_or_init(|| TemplatePatterns::new(&self.texts, matches!(self.finder, MultiStringSearcher::AnyCase(_))))

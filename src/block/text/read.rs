@@ -241,7 +241,7 @@ impl LineDecoder<'_> {
         let template = &text.templates[number];
         let mut unpack = || DecodedTemplate::new(text, template, &mut self.pool).map(TemplateDecoder::Decoded);
         let open = match &mut self.open[number] {
-            Some(open) if !matches!(**open, TemplateDecoder::PerLine { left: 0, .. }) => open,
+            Some(open) if !matches!(**open, TemplateDecoder::PerLine { left, .. } if are_many || left == 0) => open,
             open @ None if !are_many => open.insert(Box::new(open_template(text, template)?)),
             open => open.insert(Box::new(unpack()?)),
         };

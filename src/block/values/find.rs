@@ -3,6 +3,7 @@
 use millpond_base::mutant;
 
 use super::super::BlockError;
+use super::super::ids::ID_LEN_MIN;
 use super::super::planes::BytePlaneIntegers;
 use super::super::selection::RowSelection;
 use super::super::text::{NumericSearchHints, SearchStrings, mark_pieces};
@@ -102,6 +103,11 @@ impl ValueEncoding {
     }
 }
 
+/// Without an early exit, so that it is vectorized.
+fn has_hit(verdicts: &[MatchVerdict]) -> bool {
+    verdicts.iter().fold(false, |any, verdict| any | (*verdict != MatchVerdict::No))
+}
+
 /// Returns the positions of the values that refer to one of the matching entries in `dictionary`. `word_at` returns a value's dictionary
 /// index, and `low` holds the low byte of each index.
 fn positions_with_codes(
@@ -139,6 +145,7 @@ impl VariableValues<'_> {
             }
             Self::Numbers(digits, least, numbers) => find_numbers(*digits, *least, numbers, fits, hit, visit),
             Self::Dictionary(..) | Self::PartialDictionary(_) => unreachable!("dictionaries are searched by entry"),
+            Self::SearchResults(hits) if !has_hit(hits) => {}
             Self::SearchResults(hits) => {
                 hits.iter()
                     .enumerate()
@@ -235,7 +242,14 @@ impl ValuesReader {
     /// Returns, for each string value, whether it contains a search string.
     pub(in super::super) fn texts_with(&self, needles: &SearchStrings) -> Result<Vec<MatchVerdict>, BlockError> {
         match self.columns.texts {
-            StringStorage::Whole(..) => {
+            StringStorage::Whole(lengths, _) => {
+                // An ID is longer than most words, whose text then need not be read. Such lengths take one byte each.
+                if let shortest @ ID_LEN_MIN.. = needles.shortest().min(0x80)
+                    && let lengths = self.block.column(lengths)?
+                    && usize::from(lengths.iter().copied().fold(0, u8::max)) < shortest
+                {
+                    return Ok(vec![MatchVerdict::No; lengths.len()]);
+                }
                 let DecodedStrings { ends, bytes } = self.texts()?;
                 let mut hits = vec![MatchVerdict::No; ends.len()];
                 mark_pieces(needles, bytes, ends, |at| hits[at] = MatchVerdict::Yes);
@@ -265,7 +279,7 @@ impl ValuesReader {
     ) -> Result<(), BlockError> {
         let (number, is_hex) = (needles.digits.number, needles.digits.hex.is_some());
         let mut texts = self.texts_with(needles)?;
-        let in_texts = texts.contains(&MatchVerdict::Yes);
+        let in_texts = has_hit(&texts);
         // Also search the encodings column, because that is where constant values are stored.
         if !in_texts && !is_hex && !needles.is_match(self.encodings()?) {
             return Ok(());

@@ -195,13 +195,18 @@ impl UnwrapAggregator {
             })?;
         } else {
             self.windows.split_rows(chunk, rows, |positions, range| {
-                series.group(positions, &values, |series, values| {
-                    if is_inside(series) {
-                        aggregates.add_values(series, range, values);
-                    } else {
-                        values.iter().for_each(|value| aggregates.index.bounds.add(series, *value));
-                    }
-                });
+                series.group(
+                    positions,
+                    &values,
+                    #[inline(always)]
+                    |series, values| {
+                        if is_inside(series) {
+                            aggregates.add_values(series, range, values);
+                        } else {
+                            values.iter().for_each(|value| aggregates.index.bounds.add(series, *value));
+                        }
+                    },
+                );
             })?;
         }
         Ok(columns.deferred())

@@ -42,6 +42,7 @@ impl<T: Default> PartitionIndex<T> {
             *hash |= OUTSIDE;
         }
         positions.truncate(found);
+        self.bounds.read_ahead(&numbers);
         positions.iter().for_each(|at| inside.push(keys.get(*at)));
         positions.into_iter().zip(self.inside.numbers(&inside)).for_each(|(at, number)| numbers[at] = number);
         numbers

@@ -68,6 +68,20 @@ fn a_small_result_is_the_same_in_several_passes() {
 }
 
 #[test]
+fn rows_that_are_grouped_on_columns_give_the_results_of_single_records() {
+    let shards = shards();
+    for text in [
+        "sum by (route) (count_over_time(LOGS STAGE [40ns]))",
+        "avg_over_time(LOGS STAGE | unwrap took [40ns]) by (route)",
+        "topk(9, sum by (user) (sum_over_time(LOGS STAGE | unwrap took [40ns])))",
+    ] {
+        let results =
+            |stage| queries(&text.replace("STAGE", stage)).map(|query| run(&shards, &query, SMALL).0.unwrap().data);
+        assert_eq!(results(""), results("| line_format `x`"), "{text}");
+    }
+}
+
+#[test]
 fn bounds_spare_a_top_list_most_passes() {
     let passes = |op| run(&shards(), &queries(&format!("{op}(2, sum by (user) (sum_over_time(TOOK)))"))[0], SMALL).1;
     assert!(2 * passes("topk") < passes("bottomk"), "{} and {}", passes("topk"), passes("bottomk"));
