@@ -5,6 +5,7 @@ It needs `pip install chdb`, and exits with 1 if an answer differs. Both engines
 """
 
 import argparse
+import http.client
 import json
 import math
 import os
@@ -181,12 +182,34 @@ def compare(node, clickhouse, records, rounds):
     return wrong
 
 
+def agents(node, clickhouse, records, seconds=30):
+    """Returns the cores that the node uses while 200 agents each push 25 records a second."""
+    lines = clickhouse.ndjson(generated(int(time.time()) - 3600, records, 0, 200 * 25 * seconds)).splitlines(keepends=True)
+    began, before = time.monotonic(), node.cpu_seconds()
+
+    def push(agent):
+        connection = http.client.HTTPConnection(node.url.removeprefix("http://"))
+        for request in range(agent, 200 * seconds, 200):
+            body = re.sub(rb'"service_name":"[^"]*"', b'"service_name":"agent-%d"' % agent, b"".join(lines[25 * request : 25 * request + 25]))
+            time.sleep(max(0, began + request / 200 - time.monotonic()))
+            connection.request("POST", "/api/v1/records", body, {"Content-Type": "application/x-ndjson"})
+            response = connection.getresponse()
+            text = response.read()
+            if response.status >= 300:
+                sys.exit(f"a push failed: {text.decode()}")
+
+    with ThreadPoolExecutor(200) as pool:
+        list(pool.map(push, range(200)))
+    return (node.cpu_seconds() - before) / (time.monotonic() - began)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", help="a release build of millpond")
     parser.add_argument("--records", type=int, default=20_000_000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--keep", type=Path, metavar="DIR", help="keep the data in this directory, or use what it has")
+    parser.add_argument("--agents", action="store_true", help="measure small pushes instead; run it with each build to compare")
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as temporary:
         work = args.keep or Path(temporary)
@@ -196,6 +219,8 @@ def main():
         clickhouse, node = ClickHouse(work / "clickhouse"), Node(args.binary, work, start)
         try:
             node.send("/ready")
+            if args.agents:
+                return print(f"200 agents: {agents(node, clickhouse, records):.3f} cores")
             if not loaded.exists():
                 clickhouse.load(generated(start, records, 0, records))
                 for first in range(0, records, BATCH):
