@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::ready;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
@@ -145,6 +146,16 @@ impl Store {
     /// this after a failure, and to run it while nodes use the store.
     pub async fn rotate(&self) -> Result<Rotation, StoreError> {
         self.keys.rotate().await
+    }
+
+    /// Returns the time of the last rotation, if older master keys still open the objects from before it. This needs no key file.
+    pub async fn unretired_since(&self) -> Result<Option<SystemTime>, StoreError> {
+        Ok(Ring::list(&self.backend).await?.unretired_since())
+    }
+
+    /// Makes the master keys that a rotation has replaced useless for this store. That cannot be undone.
+    pub async fn retire_keys(&self) -> Result<(), StoreError> {
+        self.keys.retire().await
     }
 
     pub(crate) async fn key_for_write(&self, name: &str) -> Result<Option<SecretKey>, StoreError> {

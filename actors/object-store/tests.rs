@@ -295,6 +295,9 @@ async fn a_rotation_frees_the_old_master_key_and_reaches_running_nodes() {
     assert_ne!(fixture.data_key_of("old"), fixture.data_key_of("new"));
     assert_eq!(fs::read(fixture.object("old")).unwrap(), before);
 
+    assert_eq!(kind(stale.retire_keys().await), Key);
+    assert_eq!(fixture.open(Some("stale")).get("old").await.unwrap(), data(9));
+    node.retire_keys().await.unwrap();
     assert_eq!(kind(stale.get("old").await), Key);
     assert_eq!(kind(stale.rotate().await), Key);
     fixture.keep_newest("key", "stale");
@@ -305,13 +308,12 @@ async fn a_rotation_frees_the_old_master_key_and_reaches_running_nodes() {
 async fn a_rotation_that_was_interrupted_can_be_repeated() {
     let fixture = Fixture::new();
     fixture.encrypted().put(NAME, data(9)).await.unwrap();
-    let old = fixture.ring().remove(0);
-    let wrapped = fs::read(&old).unwrap();
     let master = KeyFile::add(&fixture.path("key")).unwrap();
     fixture.encrypted().rotate().await.unwrap();
-    fs::write(old, wrapped).unwrap();
-    assert_eq!(fixture.encrypted().master_keys().await.unwrap().len(), 2);
+    assert!(fixture.encrypted().unretired_since().await.unwrap().is_some());
     fixture.encrypted().rotate().await.unwrap();
+    fixture.encrypted().retire_keys().await.unwrap();
+    assert_eq!((fixture.encrypted().unretired_since().await.unwrap(), fixture.ring().len()), (None, 3));
     assert_eq!(Vec::from_iter(fixture.encrypted().master_keys().await.unwrap()), [(master, 3)]);
     assert_eq!(fixture.encrypted().get(NAME).await.unwrap(), data(9));
 }
@@ -339,7 +341,11 @@ async fn racing_first_writes_and_rotations_lose_no_data_key() {
             fs::copy(fixture.path("key"), fixture.path(copy)).unwrap();
         }
         // The rotation with the older file may be refused.
-        let rotate = |file| async move { drop(fixture.open(Some(file)).rotate().await) };
+        let rotate = |file| async move {
+            let store = fixture.open(Some(file));
+            drop(store.rotate().await);
+            drop(store.retire_keys().await);
+        };
         tokio::join!(join_all(["two", "three", "two"].map(rotate)), join_all((4..8).map(write)));
         fixture.encrypted().rotate().await.unwrap();
         fixture.keep_newest("key", "newest");

@@ -107,6 +107,11 @@ impl Keys {
         rotation
     }
 
+    pub(crate) async fn retire(&self) -> Result<(), StoreError> {
+        let file = self.read_file().await?;
+        with_relisting(|| async { Ring::list(&self.backend).await?.retire(&self.backend, &file).await }).await
+    }
+
     /// Records that the store has turned out to be encrypted, and returns the error for a process without a key file.
     pub(crate) fn no_key_file(&self) -> StoreError {
         self.known().checked = None;

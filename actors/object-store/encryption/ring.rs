@@ -9,10 +9,11 @@
 //! - A name determines the key in it, so concurrent writers never replace each other's keys. Nodes that race to create the first data key
 //!   create one each, and all of them stay.
 //! - A data key is stored before anything is encrypted with it.
-//! - A rotation deletes a wrapped key only after it has read the same data key back under a greater master key. All processes order master
+//! - A wrapped key is deleted only after the same data key was read back under a greater master key. All processes order master
 //!   keys alike, so the copy under the greatest one is never deleted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::time::SystemTime;
 
 use futures_util::TryStreamExt;
 
@@ -84,15 +85,15 @@ pub struct Rotation {
     pub data_keys: usize,
 }
 
-/// A listing of a store's key ring.
+/// A listing of a store's key ring, with the time at which each key was written.
 #[derive(Debug)]
-pub(crate) struct Ring(BTreeSet<WrappedKey>);
+pub(crate) struct Ring(BTreeMap<WrappedKey, SystemTime>);
 
 impl Ring {
     pub(crate) async fn list(backend: &Backend) -> Result<Self, StoreError> {
-        let (mut listing, mut keys) = (backend.list(RING_DIR), BTreeSet::new());
+        let (mut listing, mut keys) = (backend.list(RING_DIR), BTreeMap::new());
         while let Some(object) = listing.try_next().await? {
-            keys.extend(WrappedKey::parse(&object.name));
+            keys.extend(WrappedKey::parse(&object.name).map(|key| (key, object.modified)));
             if keys.len() > limits::KEY_RING_OBJECTS_MAX {
                 return Err(backend.unavailable("list", RING_DIR, &"it has too many objects"));
             }
@@ -107,18 +108,18 @@ impl Ring {
 
     /// Returns the id of the data key for new objects, or `None` if the store is not encrypted.
     pub(crate) fn current(&self) -> Option<KeyId> {
-        self.0.last().map(|wrapped| wrapped.data_key)
+        self.0.keys().next_back().map(|wrapped| wrapped.data_key)
     }
 
     /// Returns the greatest wrapped copy of each data key.
     fn data_keys(&self) -> BTreeMap<KeyId, WrappedKey> {
-        self.0.iter().map(|wrapped| (wrapped.data_key, *wrapped)).collect()
+        self.0.keys().map(|wrapped| (wrapped.data_key, *wrapped)).collect()
     }
 
-    /// Returns the master keys in use, each with the number of data keys that it wraps.
+    /// Returns the master keys that are needed, each with the number of data keys that it wraps.
     pub(crate) fn master_keys(&self) -> BTreeMap<MasterKeyName, usize> {
         let mut counts = BTreeMap::new();
-        for wrapped in &self.0 {
+        for wrapped in self.data_keys().values() {
             *counts.entry(wrapped.master).or_default() += 1;
         }
         counts
@@ -126,13 +127,13 @@ impl Ring {
 
     /// Returns a data key that no master key in `file` wraps, if there is one.
     pub(crate) fn locked_key(&self, file: &KeyFile) -> Option<KeyId> {
-        let opens = |id: &KeyId| self.0.iter().any(|it| it.data_key == *id && file.find(it.master.id).is_some());
+        let opens = |id: &KeyId| self.0.keys().any(|it| it.data_key == *id && file.find(it.master.id).is_some());
         self.data_keys().into_keys().find(|id| !opens(id))
     }
 
     /// Unwraps a data key. Fails with `Missing` if this listing lacks it or is out of date.
     pub(crate) async fn unwrap(&self, backend: &Backend, file: &KeyFile, id: KeyId) -> Result<SecretKey, StoreError> {
-        let copies = || self.0.iter().rev().filter(|wrapped| wrapped.data_key == id);
+        let copies = || self.0.keys().rev().filter(|wrapped| wrapped.data_key == id);
         let (url, path) = (&backend.url, file.path().display());
         let mut error = match copies().next() {
             Some(wrapped) => StoreError::key(format!(
@@ -156,11 +157,10 @@ impl Ring {
         Err(error)
     }
 
-    /// Wraps all data keys with the file's newest master key, adds a data key, and deletes the copies under older master keys. Changes
-    /// nothing unless the file unwraps every data key.
+    /// Wraps all data keys with the file's newest master key, and adds a data key. Changes nothing unless the file unwraps every data key.
     pub(crate) async fn rotate(&self, backend: &Backend, file: &KeyFile) -> Result<Rotation, StoreError> {
         let (master, url) = (file.newest(), &backend.url);
-        let Some(current) = self.0.last() else {
+        let Some(current) = self.0.keys().next_back() else {
             return Err(StoreError::key(format!(
                 "{url} has no key to rotate: check the URL; a store gets its first key when a node with a key file writes to it"
             )));
@@ -179,12 +179,29 @@ impl Ring {
         let generation = generation
             .ok_or_else(|| StoreError::key(format!("{url} has the maximum number of data keys: use a new store")))?;
         keys.push((generation, SecretKey::generate()));
+        if self.0.len() + keys.len() > limits::KEY_RING_OBJECTS_MAX {
+            return Err(StoreError::key(format!(
+                "{url} has too many keys of earlier rotations: run `millpond key retire` first"
+            )));
+        }
         for (generation, key) in &keys {
             WrappedKey::write(backend, *generation, key, master).await?;
         }
-        for wrapped in self.0.iter().filter(|wrapped| wrapped.master < master.name()) {
-            backend.delete(&wrapped.object()).await?;
-        }
         Ok(Rotation { master: master.name(), data_keys: keys.len() })
+    }
+
+    /// Returns the time of the last rotation, if older master keys still wrap copies of data keys.
+    pub(crate) fn unretired_since(&self) -> Option<SystemTime> {
+        self.0.values().copied().max().filter(|_| self.data_keys().len() < self.0.len())
+    }
+
+    /// Deletes the copies under older master keys. Fails unless the file unwraps the copy that stays.
+    pub(crate) async fn retire(&self, backend: &Backend, file: &KeyFile) -> Result<(), StoreError> {
+        let kept = Self(self.data_keys().into_values().map(|wrapped| (wrapped, self.0[&wrapped])).collect());
+        for old in self.0.keys().filter(|wrapped| !kept.0.contains_key(wrapped)) {
+            kept.unwrap(backend, file, old.data_key).await?;
+            backend.delete(&old.object()).await?;
+        }
+        Ok(())
     }
 }

@@ -43,6 +43,35 @@ async fn a_master_key_that_the_tier_or_a_copy_of_a_store_still_needs_is_not_drop
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_an_owner_with_the_new_key_or_a_command_makes_a_rotation_final() {
+    let (source, key) = encrypted().await;
+    let (backups, staging) = (url(&source.path("backups")), source.path("staging.key").display().to_string());
+    let ring = || files(&source.path("backups/keyring"), "");
+    let rotate = async |key: &str, hours_ago: u64| {
+        source.world.run(&["key", "add", key]).await;
+        source.world.run(&["key", "rotate", "--key-file", key, "--store", &backups]).await;
+        let time =
+            std::time::UNIX_EPOCH + Duration::from_nanos(now().cast_unsigned()) - Duration::from_hours(hours_ago);
+        ring().iter().for_each(|wrapped| fs::File::open(wrapped).and_then(|file| file.set_modified(time)).unwrap());
+    };
+    let before = ring();
+    fs::copy(&key, &staging).unwrap();
+    rotate(&staging, 25).await;
+    assert!(source.refused_backup().await.contains("lacks master key 2"));
+    ring().iter().filter(|wrapped| !before.contains(wrapped)).for_each(|wrapped| fs::remove_file(wrapped).unwrap());
+    source.world.run(&["backup", "verify", &backups, "--key-file", &key]).await;
+
+    for (hours_ago, objects) in [(25, 2), (23, 5)] {
+        rotate(&key, hours_ago).await;
+        source.back_up(1, "backups").await;
+        assert_eq!(ring().len(), objects);
+    }
+    source.world.run(&["key", "retire", "--yes", "--key-file", &key, "--store", &backups]).await;
+    assert_eq!(ring().len(), 3);
+    source.world.run(&["backup", "verify", &backups, "--key-file", &key]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn neither_another_cluster_nor_a_repair_encrypts_the_stores_of_a_cluster_without_a_key() {
     let source = Source::start(1, "1h").await;
     source.back_up(1, "backups").await;

@@ -3,11 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
+use millpond_actors::stores::ownership::MARKERS_DIR;
 use millpond_core::config::BackupStoreUrl;
 use millpond_store::{KeyFile, MasterKeyName, Store, StoreOptions};
 
+use crate::cluster::admin::confirm;
 use crate::commands::pluralize;
 use crate::commands::storage::backup::store_argument;
 
@@ -48,6 +50,19 @@ pub(crate) enum Command {
         #[command(flatten)]
         stores: StoresArgs,
     },
+    /// Make the master keys that a rotation has replaced useless at once, as after a leak
+    ///
+    /// This cannot be undone: a cluster that lacks the newest key can then read nothing in these stores.
+    Retire {
+        /// Key file with the newest master key; every cluster that uses the stores must already have it
+        #[arg(long, value_name = "FILE")]
+        key_file: PathBuf,
+        #[command(flatten)]
+        stores: StoresArgs,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
     /// Show which master keys a store needs
     Status {
         /// Key file to compare with the stores
@@ -80,9 +95,23 @@ pub(crate) async fn run(command: Command) -> Result<ExitCode> {
         }
         Command::Rotate { key_file, stores } => {
             for url in stores.urls {
-                let options = StoreOptions { key_file: Some(key_file.clone()), ..StoreOptions::default() };
-                let rotation = Store::open(url.as_str(), options)?.rotate().await?;
+                let store = open(&url, &key_file)?;
+                let rotation = store.rotate().await?;
+                // No cluster would do it later.
+                if store.list(MARKERS_DIR).await?.is_empty() {
+                    store.retire_keys().await?;
+                }
                 say!("{url}: master key {} now wraps {}", rotation.master, data_keys(rotation.data_keys))?;
+                note_unretired(&url, &store).await?;
+            }
+        }
+        Command::Retire { key_file, stores, yes } => {
+            confirm(yes, "A cluster that lacks the newest master key will be unable to read these stores.")?;
+            for url in stores.urls {
+                let store = open(&url, &key_file)?;
+                ensure!(!store.check_keys().await?.is_empty(), "{url} has no key ring; check the URL and its mount");
+                store.retire_keys().await?;
+                say!("{url}: replaced master keys no longer open it")?;
             }
         }
         Command::Status { key_file, stores } => return status(key_file.as_deref(), &stores.urls).await,
@@ -90,11 +119,27 @@ pub(crate) async fn run(command: Command) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+fn open(url: &BackupStoreUrl, key_file: &Path) -> Result<Store> {
+    Ok(Store::open(url.as_str(), StoreOptions { key_file: Some(key_file.to_owned()), ..StoreOptions::default() })?)
+}
+
+async fn note_unretired(url: &BackupStoreUrl, store: &Store) -> Result<()> {
+    if store.unretired_since().await?.is_some() {
+        eprintln!(
+            "note: replaced master keys still open the older objects in {url}. Its cluster ends that at its first write a day after the \
+             rotation. After a leak, or if no cluster or several have the store, run `millpond key retire`"
+        );
+    }
+    Ok(())
+}
+
 async fn status(key_file: Option<&Path>, urls: &[BackupStoreUrl]) -> Result<ExitCode> {
     let held: Option<Vec<MasterKeyName>> = key_file.map(KeyFile::read).transpose()?.map(|file| file.names().collect());
     let (mut needed, mut is_complete, mut is_known) = (Vec::new(), true, true);
     for url in urls {
-        let keys = Store::open(url.as_str(), StoreOptions::default())?.master_keys().await?;
+        let store = Store::open(url.as_str(), StoreOptions::default())?;
+        let keys = store.master_keys().await?;
+        note_unretired(url, &store).await?;
         if keys.is_empty() {
             say!("{url}: not encrypted")?;
             eprintln!(

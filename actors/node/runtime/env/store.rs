@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
@@ -53,6 +54,16 @@ pub trait ObjectStore: Send + Sync + fmt::Debug {
     fn check_keys(&self) -> StoreFuture<Vec<MasterKeyName>> {
         Box::pin(async { Ok(Vec::new()) })
     }
+
+    /// See [`Store::unretired_since`].
+    fn unretired_since(&self) -> StoreFuture<Option<SystemTime>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// See [`Store::retire_keys`].
+    fn retire_keys(&self) -> StoreFuture<()> {
+        Box::pin(async { Ok(()) })
+    }
 }
 
 /// A store that is not encrypted stays so, because a marker must not lock old backups away from readers without a key.
@@ -98,6 +109,16 @@ impl ObjectStore for Store {
     fn check_keys(&self) -> StoreFuture<Vec<MasterKeyName>> {
         let store = self.clone();
         Box::pin(async move { Store::check_keys(&store).await })
+    }
+
+    fn unretired_since(&self) -> StoreFuture<Option<SystemTime>> {
+        let store = self.clone();
+        Box::pin(async move { Store::unretired_since(&store).await })
+    }
+
+    fn retire_keys(&self) -> StoreFuture<()> {
+        let store = self.clone();
+        Box::pin(async move { Store::retire_keys(&store).await })
     }
 }
 

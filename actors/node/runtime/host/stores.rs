@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use millpond_store::{MasterKeyName, Profile, Store, StoreOptions};
@@ -122,5 +123,13 @@ impl ObjectStore for SystemStore {
 
     fn check_keys(&self) -> StoreFuture<Vec<MasterKeyName>> {
         self.threads.run(ObjectStore::check_keys(&self.store))
+    }
+
+    fn unretired_since(&self) -> StoreFuture<Option<SystemTime>> {
+        self.threads.run(ObjectStore::unretired_since(&self.store))
+    }
+
+    fn retire_keys(&self) -> StoreFuture<()> {
+        self.threads.run(ObjectStore::retire_keys(&self.store))
     }
 }
