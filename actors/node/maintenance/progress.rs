@@ -31,8 +31,9 @@ pub(crate) struct Progress {
     pub(crate) purged: RaftIndex,
     pub(crate) purge_waiting: Option<String>,
     pub(crate) tiers: BTreeMap<ShardId, TierStatus>,
-    /// The directories of the uploads that this node has begun in each shard, until a sweep has no more need to know them.
-    pub(crate) uploads: BTreeMap<ShardId, Vec<String>>,
+    /// The directories of the uploads that this node has begun in each shard, until a sweep has no more need to know them. Each
+    /// has the epoch of the tier's claim.
+    pub(crate) uploads: BTreeMap<ShardId, Vec<(u64, String)>>,
     /// When this node first marked the tier since it started, by the epoch of the claim.
     pub(crate) first_claims: BTreeMap<u64, tokio::time::Instant>,
     /// When it first saw the adoption of a former tier, by the epoch of that claim.

@@ -36,7 +36,8 @@ async fn the_tier_of_a_restored_backup_is_named_by_deletes_and_erased_only_once_
     let status = source.world.run(&["delete", "status", &request, "--wait", "--node", &node]).await;
     assert!(status.contains(&former) && old.exists(), "{status}");
 
-    source.change_store(&["adopt", &former]).await.unwrap();
+    source.assert_refused(&["adopt", &former], "is not known to lack").await;
+    source.change_store(&["adopt", &former, "--accept-data-loss"]).await.unwrap();
     assert!(old.exists());
     let request = source.delete_marked().await;
     let status = source.world.run(&["delete", "status", &request, "--wait", "--node", &node]).await;
@@ -74,6 +75,20 @@ async fn a_staging_cluster_does_not_adopt_the_tier_of_the_cluster_whose_backup_i
     run_ok(&["restore", "--from", &url(&source.path("backups")), "--to", &source.world.url(1)], &[]).await;
     let refusal = source.change_store(&["adopt", &url(old.ancestors().nth(3).unwrap())]).await.unwrap_err();
     assert!(refusal.contains("is the tier of the cluster") && refusal.contains("up to 0 records"), "{refusal}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_an_adoption_the_earlier_uploads_of_a_node_also_stay_for_the_last_owner() {
+    let source = Source::start(1, "0s").await;
+    source.wait_until_attachable("40 records").await;
+    let (old, marker) =
+        (files(&source.path("tier"), ".blocks").remove(0), files(&source.path("tier/owners"), "").remove(0));
+    fs::write(marker.with_file_name(format!("{:020}-{:016x}-300", now(), 1)), "").unwrap();
+    source.change_store(&["adopt", &url(&source.path("tier"))]).await.unwrap();
+    source.delete_marked().await;
+    let is_held = |request: &DeleteReport| request.waiting.iter().any(|why| why.contains("for up to ten minutes"));
+    source.wait_for_request("the request waits", is_held).await;
+    assert!(old.exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -164,7 +179,7 @@ async fn a_drill_without_a_grace_period_that_adopts_the_tier_waits_as_long_as_it
         } else {
             source.lose_and_attach().await;
         }
-        source.change_store(&["adopt", &url(&adopted)]).await.unwrap();
+        source.change_store(&["adopt", &url(&adopted), "--accept-data-loss"]).await.unwrap();
         let directory = old.ancestors().nth(3).unwrap().file_name().unwrap().to_str().unwrap();
         let newest = files(&source.path(&format!("tier/owners/{directory}-tier")), "").into_iter().max().unwrap();
         assert!(newest.to_str().unwrap().ends_with("-300"), "{}", newest.display());

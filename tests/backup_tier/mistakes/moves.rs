@@ -225,7 +225,7 @@ async fn a_former_tier_that_only_the_copy_still_has_is_named_after_a_move() {
         if listed.contains(r#""bundles":[]"#) { Err(listed) } else { Ok(()) }
     })
     .await;
-    source.change_store(&["adopt", &former]).await.unwrap();
+    source.change_store(&["adopt", &former, "--accept-data-loss"]).await.unwrap();
     source.delete_marked().await;
     source.wait_for_request("the request is done", is_done).await;
     source.restart(|_, settings| settings.replace(&old, &new)).await;

@@ -171,7 +171,11 @@ impl Worker {
             }
             storage.own_tier(TierUse::Check).await?;
             let store = context.tier.store().await?;
-            ownership.claim(&*store).await.map_err(JobError::failed)?;
+            ownership.claim(&*store).await.map_err(|error| {
+                JobError::failed(format!(
+                    "{error}. To leave this former tier to its cluster, run `millpond store detach {url}`"
+                ))
+            })?;
             let mut names = store.list(directory.to_string()).await?;
             // The descriptions sort after the shards, and go first.
             names.sort_unstable_by(|a, b| b.cmp(a));

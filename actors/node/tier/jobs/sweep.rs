@@ -202,7 +202,8 @@ impl Sweeper {
         }
 
         let listed = self.listed.iter().map(TierEntry::dir);
-        let own: BTreeSet<String> = listed.chain(self.held.iter().cloned()).chain(uploads.iter().cloned()).collect();
+        let own: BTreeSet<String> =
+            listed.chain(self.held.iter().cloned()).chain(uploads.iter().map(|(_, dir)| dir.clone())).collect();
         let undecided_until = if is_purging && is_urgent(worker)? { None } else { verdict.held_until };
         let held_until = Self::hold(worker, &view, &audit.orphans, is_purging).max(undecided_until);
         let is_own = |name: &String| own.contains(dir_of(name));
@@ -212,7 +213,8 @@ impl Sweeper {
         if is_purging {
             due.append(&mut kept);
         }
-        let is_upload = |name: &String| uploads.iter().any(|dir| dir == dir_of(name));
+        // The owner before an adoption may list the uploads of an earlier epoch.
+        let is_upload = |name: &String| uploads.iter().any(|(epoch, dir)| *epoch == facts.epoch && dir == dir_of(name));
         kept.extend(due.extract_if(.., |name| waits.has_original && !is_upload(name)));
         let held = due.extract_if(.., |name| held_until.is_some() && !is_upload(name));
         let held: BTreeSet<String> = held.map(|name| dir_of(&name).to_owned()).collect();
@@ -283,8 +285,8 @@ struct Listing {
     barrier: RaftPosition,
     view: ShardView,
     audit: TierAudit,
-    /// The directories that this node has uploaded to.
-    uploads: Vec<String>,
+    /// The directories that this node has uploaded to, each with the epoch of the claim.
+    uploads: Vec<(u64, String)>,
     decoy_objects: Vec<String>,
 }
 

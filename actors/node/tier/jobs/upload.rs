@@ -30,7 +30,7 @@ use crate::maintenance::metrics::StorageMetrics;
 use crate::maintenance::report::ProbeTier;
 use crate::metadata::catalogue::change_catalogue;
 use crate::shards::state_machine::{self, IndexedBlocks, StateMachineError};
-use crate::stores::ownership::{TierUse, sweep_facts};
+use crate::stores::ownership::{Ownership, TierUse, sweep_facts};
 use crate::tier::TierLocation;
 
 /// An upload in progress.
@@ -159,7 +159,8 @@ impl<'w> Upload<'w> {
         let nonce = TierEntry::tagged_nonce(context.config().cluster.name.as_str(), context.env.random.next_u64());
         worker.record_attempt().await?;
         let target = TieredBundle { shard, entry: TierEntry { bundle, term, nonce } };
-        worker.storage.progress.lock().uploads.entry(shard).or_default().push(target.entry.dir());
+        let upload = (Ownership::of_tier(context).epoch(), target.entry.dir());
+        worker.storage.progress.lock().uploads.entry(shard).or_default().push(upload);
         Ok(Self {
             worker,
             target,
