@@ -5,7 +5,6 @@ use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
-use millpond_actors::stores::ownership::MARKERS_DIR;
 use millpond_core::config::BackupStoreUrl;
 use millpond_store::{KeyFile, MasterKeyName, Store, StoreOptions};
 
@@ -97,10 +96,6 @@ pub(crate) async fn run(command: Command) -> Result<ExitCode> {
             for url in stores.urls {
                 let store = open(&url, &key_file)?;
                 let rotation = store.rotate().await?;
-                // No cluster would do it later.
-                if store.list(MARKERS_DIR).await?.is_empty() {
-                    store.retire_keys().await?;
-                }
                 say!("{url}: master key {} now wraps {}", rotation.master, data_keys(rotation.data_keys))?;
                 note_unretired(&url, &store).await?;
             }
@@ -127,7 +122,7 @@ async fn note_unretired(url: &BackupStoreUrl, store: &Store) -> Result<()> {
     if store.unretired_since().await?.is_some() {
         eprintln!(
             "note: replaced master keys still open the older objects in {url}. Its cluster ends that at its first write a day after the \
-             rotation. After a leak, or if no cluster or several have the store, run `millpond key retire`"
+             rotation. After a leak, or unless exactly one upgraded cluster has used the store, run `millpond key retire`"
         );
     }
     Ok(())
