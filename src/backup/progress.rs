@@ -162,6 +162,8 @@ pub struct RestoreHistory {
     pub ancestors: BTreeSet<String>,
     /// The cluster's own delete requests, which must not miss the records that a restore adds.
     pub deletes: Vec<SavedDelete>,
+    /// Those that the cluster in the parameter `source` has published in this one's tier store. `None` if that cannot be read.
+    pub published_deletes: Option<Vec<SavedDelete>>,
 }
 
 /// Returns the clusters whose records a cluster has through a restore, a recovery or their tier.

@@ -78,6 +78,21 @@ async fn a_staging_cluster_does_not_adopt_the_tier_of_the_cluster_whose_backup_i
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_from_an_older_copy_of_the_store_learns_of_later_deletes_from_the_old_tier() {
+    let mut source = Source::start(1, "0s").await;
+    source.back_up(1, "backups").await;
+    copy_dir(&source.path("backups"), &source.path("offsite"));
+    let request = source.delete_marked().await;
+    source.wait_for_request("the request is done", is_done).await;
+    source.restart(lose).await;
+    let ([offsite, current], node) = (["offsite", "backups"].map(|name| url(&source.path(name))), source.world.url(1));
+    let refusal = run_failing(&["restore", "--from", &offsite, "--to", &node], &[]).await;
+    assert!(refusal.contains(&format!("brings their records back: {request}")), "{refusal}");
+    run_ok(&["restore", "--from", &current, "--to", &node], &[]).await;
+    assert_eq!(records_of(&source.world, "api").await.len(), 2 * EACH);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_an_adoption_the_earlier_uploads_of_a_node_also_stay_for_the_last_owner() {
     let source = Source::start(1, "0s").await;
     source.wait_until_attachable("40 records").await;

@@ -22,12 +22,14 @@ use millpond_core::id::{ClusterId, ClusterVersion, NodeId, ShardId};
 use millpond_core::kafka::groups::GroupOffsets;
 use millpond_core::kafka::offset_base::RepeatedOffsets;
 use millpond_core::limits;
+use millpond_core::recovery::description::ClusterDescription;
 use tokio::time::timeout;
 
 use crate::backup::claims;
 use crate::backup::{locations, peer};
 use crate::context::NodeContext;
 use crate::http::common::body::read_json_limited;
+use crate::http::common::params::RequestParams;
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
@@ -36,6 +38,7 @@ use crate::metadata::catalogue::{change_catalogue, record_settings, settle_rules
 use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
 use crate::metadata::routes::cluster::forward_command;
 use crate::status::remote::lagging_nodes;
+use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, directory_url};
 
 pub fn routes(context: NodeContext, kafka: KafkaHandle) -> Routes {
@@ -46,14 +49,26 @@ pub fn routes(context: NodeContext, kafka: KafkaHandle) -> Routes {
         .build()
 }
 
-async fn history(context: NodeContext, _: Request) -> Result<Response, RequestError> {
+/// Returns the delete requests that the cluster `source` has published in this cluster's tier store, or `None` if that cannot be read.
+async fn published_deletes(context: &NodeContext, source: Option<ClusterId>) -> Option<Vec<SavedDelete>> {
+    let Some(source) = source.filter(|_| context.tier.url().is_some()) else { return Some(Vec::new()) };
+    let read =
+        async { described::<ClusterDescription>(&*context.tier.store().await?, source, ShardId::METADATA).await };
+    Some(timeout(2 * limits::TIER_SILENCE_MAX, read).await.ok()?.ok()?.map_or_else(Vec::new, |found| found.deletes))
+}
+
+async fn history(context: NodeContext, request: Request) -> Result<Response, RequestError> {
+    let params = RequestParams::from_query(request.uri().query())?;
+    let source = params.get("source").map(|id| u128::from_str_radix(id, 16).map(ClusterId)).transpose();
+    let source = source.map_err(|_| RequestError::bad_request("`source` is not a cluster id"))?;
+    let published_deletes = published_deletes(&context, source).await;
     let cluster = upgraded_cluster(&context, ClusterVersion::RECOVERY, "records of restores").await?;
     let restores = cluster.catalogue().all::<RestoreProgress>().map_err(unavailable)?;
     let ancestors = ancestors(cluster.catalogue()).map_err(unavailable)?.iter().map(ToString::to_string).collect();
     let restores = restores.into_iter().map(|restore| restore.value).collect();
     let requests = cluster.catalogue().all().map_err(unavailable)?.into_iter();
     let deletes = requests.filter_map(|request| Some(SavedDelete::new(cluster.id()?, request))).collect();
-    Ok(json(StatusCode::OK, &RestoreHistory { restores, ancestors, deletes }))
+    Ok(json(StatusCode::OK, &RestoreHistory { restores, ancestors, deletes, published_deletes }))
 }
 
 async fn save_progress(context: NodeContext, request: Request) -> Result<Response, RequestError> {

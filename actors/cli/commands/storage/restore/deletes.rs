@@ -69,8 +69,14 @@ impl<'a> Requests<'a> {
         Ok(Self { manifest, source, relatives, saved_by_target, target })
     }
 
-    /// Fails if the store lacks a request that the cluster's newest backup names as finished, unless that is ignored.
-    pub(super) async fn check_complete(&self, store: &BackupStore, choice: Option<LaterDeletes>) -> Result<()> {
+    /// Fails if the store lacks a request that the cluster's newest backup names as finished, or that it has `published` in its tier,
+    /// unless that is ignored.
+    pub(super) async fn check_complete(
+        &self,
+        store: &BackupStore,
+        published: Vec<SavedDelete>,
+        choice: Option<LaterDeletes>,
+    ) -> Result<()> {
         let (saved, manifest) = (self.ids(), self.manifest);
         let inherited = manifest.history.as_ref().map_or(&[][..], |history| &history.inherited_deletes);
         let is_missing = |id: &String| !saved.contains(id) && !inherited.contains(id);
@@ -84,6 +90,8 @@ impl<'a> Requests<'a> {
         if manifest.history.is_none() {
             doubtful.append(&mut lost);
         }
+        // An older copy of the store has no sign of the requests since.
+        lost.extend(published.into_iter().filter(|it| manifest.may_hold(it)).map(|it| it.id).filter(is_missing));
         let listed = |ids: &BTreeSet<String>| escaped(&Vec::from_iter(ids.iter().map(String::as_str)).join(", "));
         if !doubtful.is_empty() {
             eprintln!(

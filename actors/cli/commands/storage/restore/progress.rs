@@ -8,7 +8,7 @@ use hyper::{Method, StatusCode};
 use millpond_actors::backup::store::BackupStore;
 use millpond_api::restore::RESTORE_PROGRESS_PATH;
 use millpond_core::access::AUDIT_TENANT;
-use millpond_core::backup::{Lineage, RestoreHistory, RestoreOrigin, RestoreProgress};
+use millpond_core::backup::{Lineage, RestoreHistory, RestoreOrigin, RestoreProgress, SavedDelete};
 use millpond_core::id::ClusterId;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -35,7 +35,22 @@ fn with_ancestors(cluster: ClusterId, lineage: &Lineage) -> impl Iterator<Item =
 impl RestoreTarget {
     /// Returns the restores that the cluster has recorded, or `None` if it is older than cluster version 11.
     pub(super) async fn history(&self) -> Result<Option<RestoreHistory>> {
-        let response = self.client.request(Method::GET, RESTORE_PROGRESS_PATH, &[], Bytes::new()).await?;
+        self.history_at(RESTORE_PROGRESS_PATH).await
+    }
+
+    /// Returns the delete requests of the cluster `source` that the target finds in its tier.
+    pub(super) async fn published_deletes(&self, source: ClusterId) -> Result<Vec<SavedDelete>> {
+        let history = self.history_at(&format!("{RESTORE_PROGRESS_PATH}?source={source}")).await?;
+        if history.as_ref().is_some_and(|history| history.published_deletes.is_none()) {
+            eprintln!(
+                "warning: the cluster cannot read its tier, so only the backup store tells which records were deleted"
+            );
+        }
+        Ok(history.and_then(|history| history.published_deletes).unwrap_or_default())
+    }
+
+    async fn history_at(&self, path: &str) -> Result<Option<RestoreHistory>> {
+        let response = self.client.request(Method::GET, path, &[], Bytes::new()).await?;
         match response.status {
             StatusCode::OK => Ok(Some(serde_json::from_slice(&response.body).context("unexpected response")?)),
             StatusCode::NOT_FOUND | StatusCode::CONFLICT => Ok(None),
