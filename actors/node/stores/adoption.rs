@@ -370,8 +370,8 @@ impl StorageHandle {
         if !request.accept_data_loss && store.has_any(directory.to_string()).await? {
             return Err(Refused(format!(
                 "all of {url} would be removed. This cluster is not known to lack any of its records, but it may if it came from a copy \
-                 or a rolled-back cluster, or if a delete request was cancelled after the restore. If neither applies, and the old cluster \
-                 is gone for good, pass --accept-data-loss"
+                 or a rolled-back cluster, if it had a shorter retention, or if a delete request was cancelled after the restore. If none of \
+                 that applies, and the old cluster is gone for good, pass --accept-data-loss"
             )));
         }
         let mut open = other.map_or_else(Vec::new, |other| other.deletes);

@@ -46,7 +46,7 @@ enum Command {
         /// Whether to apply the store's delete requests that this cluster does not know. Required if there are any
         #[arg(long, value_name = "CHOICE")]
         later_deletes: Option<LaterDeletes>,
-        /// Go on although the store is empty or damaged, the tier has records that this cluster lacks or would erase, or a former tier has another cluster's name
+        /// Go on although the store is empty or damaged, the tier has records that this cluster lacks or would erase, or all of a former tier would be removed
         #[arg(long)]
         accept_data_loss: bool,
         #[command(flatten)]
