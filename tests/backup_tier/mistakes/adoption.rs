@@ -80,6 +80,9 @@ async fn a_staging_cluster_does_not_adopt_the_tier_of_the_cluster_whose_backup_i
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_from_an_older_copy_of_the_store_learns_of_later_deletes_from_the_old_tier() {
     let mut source = Source::start(1, "0s").await;
+    source.wait_until_attachable("40 records").await;
+    source.lose_and_attach().await;
+    source.change_store(&["adopt", &url(&source.path("tier"))]).await.unwrap();
     source.back_up(1, "backups").await;
     copy_dir(&source.path("backups"), &source.path("offsite"));
     let request = source.delete_marked().await;
@@ -89,7 +92,7 @@ async fn a_restore_from_an_older_copy_of_the_store_learns_of_later_deletes_from_
     let refusal = run_failing(&["restore", "--from", &offsite, "--to", &node], &[]).await;
     assert!(refusal.contains(&format!("brings their records back: {request}")), "{refusal}");
     run_ok(&["restore", "--from", &current, "--to", &node], &[]).await;
-    assert_eq!(records_of(&source.world, "api").await.len(), 2 * EACH);
+    assert_eq!(records_of(&source.world, "api").await.len(), EACH);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

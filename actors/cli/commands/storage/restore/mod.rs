@@ -141,7 +141,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         saved.as_ref().is_none_or(|saved| saved.groups.is_empty()) || target.history().await?.is_some(),
         "the backup has consumer groups, which would skip messages in this cluster; first run `millpond upgrade finish`"
     );
-    let published = target.published_deletes(manifest.cluster()).await?;
+    let published = target.published_deletes(&manifest).await?;
     let mut requests = Requests::read(&store, &manifest, &target).await?;
     requests.check_complete(&store, published, args.later_deletes).await?;
     let (ids, deletions) = requests.compile(args.later_deletes)?;
