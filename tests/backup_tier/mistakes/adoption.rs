@@ -91,7 +91,12 @@ async fn a_restore_from_an_older_copy_of_the_store_learns_of_later_deletes_from_
     let ([offsite, current], node) = (["offsite", "backups"].map(|name| url(&source.path(name))), source.world.url(1));
     let refusal = run_failing(&["restore", "--from", &offsite, "--to", &node], &[]).await;
     assert!(refusal.contains(&format!("brings their records back: {request}")), "{refusal}");
-    run_ok(&["restore", "--from", &current, "--to", &node], &[]).await;
+    let without_tier = TestCluster::start(1, "").await;
+    for (store, node, is_noted) in [(&offsite, &without_tier.url(1), true), (&current, &node, false)] {
+        let output = source.world.command(&["restore", "--from", store, "--to", node]).await;
+        let has_note = String::from_utf8_lossy(&output.stderr).contains("if this is a copy");
+        assert!(output.status.success() && has_note == is_noted, "{output:?}");
+    }
     assert_eq!(records_of(&source.world, "api").await.len(), EACH);
 }
 

@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use millpond_actors::backup::store::BackupStore;
 use millpond_core::backup::{BackupManifest, RestoreProgress, SavedDelete};
+use millpond_core::config::BackupStoreUrl;
 use millpond_core::query::deletion::Deletion;
 use millpond_core::time::to_rfc3339;
 use serde::Serialize;
@@ -206,6 +207,15 @@ impl<'a> Requests<'a> {
             lines.extend([advice.to_owned()].into_iter().chain(others));
         }
         (!lines.is_empty()).then(|| lines.join("\n"))
+    }
+}
+
+/// Without the old tier, nothing tells whether a copy of a store is current.
+pub(super) fn note_if_copied(manifest: &BackupManifest, url: &BackupStoreUrl) {
+    if manifest.history.as_ref().is_some_and(|history| !history.backup_stores.iter().any(|store| url.is(store))) {
+        eprintln!(
+            "note: the backup was made at another URL; if this is a copy of that store, repeat the deletes since it was copied"
+        );
     }
 }
 

@@ -142,6 +142,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         "the backup has consumer groups, which would skip messages in this cluster; first run `millpond upgrade finish`"
     );
     let published = target.published_deletes(&manifest).await?;
+    if published.is_empty() {
+        deletes::note_if_copied(&manifest, &args.from);
+    }
     let mut requests = Requests::read(&store, &manifest, &target).await?;
     requests.check_complete(&store, published, args.later_deletes).await?;
     let (ids, deletions) = requests.compile(args.later_deletes)?;
