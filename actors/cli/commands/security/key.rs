@@ -122,7 +122,8 @@ async fn note_unretired(url: &BackupStoreUrl, store: &Store) -> Result<()> {
     if store.unretired_since().await?.is_some() {
         eprintln!(
             "note: replaced master keys still open the older objects in {url}. Its cluster ends that at its first write a day after the \
-             rotation. After a leak, or unless exactly one upgraded cluster has used the store, run `millpond key retire`"
+             rotation. After a leak, or unless exactly one upgraded cluster has used the store, run `millpond key retire` once every \
+             such cluster has the new key"
         );
     }
     Ok(())
