@@ -118,6 +118,9 @@ pub struct BackupHistory {
     pub tiers: Vec<String>,
     /// The name of the directory that only this cluster writes to. The backup has all of its records up to the backup's own end.
     pub own_directory: Option<String>,
+    /// The URL of the tier, if the cluster had uploaded to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_tier: Option<String>,
     pub backup_stores: Vec<String>,
     /// The ids of the clusters whose records this one has.
     pub ancestors: Vec<String>,

@@ -57,5 +57,5 @@ pub use manifest::{
 };
 pub use pass::ReferencePass;
 pub use plan::{LostSegments, ReuseRule, SegmentBackupAction, StoredObject, chain, plan};
-pub use progress::{RestoreHistory, RestoreOrigin, RestoreProgress, ancestors, inherited_delete_ids};
+pub use progress::{RestoreHistory, RestoreOrigin, RestoreProgress, SourceTier, ancestors, inherited_delete_ids};
 pub use succession::Succession;

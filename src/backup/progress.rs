@@ -162,8 +162,17 @@ pub struct RestoreHistory {
     pub ancestors: BTreeSet<String>,
     /// The cluster's own delete requests, which must not miss the records that a restore adds.
     pub deletes: Vec<SavedDelete>,
-    /// Those that the cluster in the parameter `source` has published in this one's tier store. `None` if that cannot be read.
-    pub published_deletes: Option<Vec<SavedDelete>>,
+    #[serde(default)]
+    pub source_tier: SourceTier,
+}
+
+/// What the target of a restore finds in its tier store about the cluster in the parameter `source`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceTier {
+    /// The delete requests of that cluster and of its successors, if any of them has described itself there.
+    pub deletes: Option<Vec<SavedDelete>>,
+    /// The store's URL, if no other cluster has markers in it.
+    pub unused_url: Option<String>,
 }
 
 /// Returns the clusters whose records a cluster has through a restore, a recovery or their tier.

@@ -260,6 +260,7 @@ fn history(
     Ok(BackupHistory {
         tiers: FormerTier::urls(catalogue)?.into_iter().chain(context.tier.directory_url()).collect(),
         own_directory: own.map(|directory| directory.id.to_string()),
+        used_tier: context.tier.recorded_url(),
         backup_stores: locations::known_urls(cluster)?.iter().map(ToString::to_string).collect(),
         ancestors: ancestors(catalogue)?.iter().map(ToString::to_string).collect(),
         inherited_deletes: inherited.into_iter().collect(),

@@ -101,6 +101,31 @@ async fn a_restore_from_an_older_copy_of_the_store_learns_of_later_deletes_from_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_needs_the_old_tier_mounted_and_applies_the_open_requests_of_a_successor_from_there() {
+    let mut source = Source::start(1, "1h").await;
+    let (original, _) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
+    copy_dir(&source.path("backups"), &source.path("offsite"));
+    source.restart(lose).await;
+    let ([offsite, current], node) = (["offsite", "backups"].map(|name| url(&source.path(name))), source.world.url(1));
+    fs::rename(source.path("tier"), source.path("share"))
+        .and_then(|()| fs::create_dir_all(source.path("tier")))
+        .unwrap();
+    let restore = ["restore", "--from", &current, "--to", &node];
+    assert!(run_failing(&restore, &[]).await.contains("--empty-tier"));
+    fs::rename(source.path("share"), source.path("tier")).unwrap();
+    source.restart(|_, settings| settings.replace("after = \"1d\"", "after = '1s'")).await;
+    run_ok(&restore, &[]).await;
+    let request = source.delete_marked().await;
+    source.wait_for_description(&request, true).await;
+
+    source.restart(lose).await;
+    let restore = ["restore", "--from", &offsite, "--to", &node, "--later-deletes", "apply"];
+    assert!(run_failing(&restore[..5], &[]).await.contains(&request));
+    run_ok(&restore, &[]).await;
+    assert_eq!(records_of(&source.world, "api").await, unmarked(&original));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_an_adoption_the_earlier_uploads_of_a_node_also_stay_for_the_last_owner() {
     let source = Source::start(1, "0s").await;
     source.wait_until_attachable("40 records").await;

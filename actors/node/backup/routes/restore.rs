@@ -14,7 +14,9 @@ use millpond_api::restore::{
 };
 use millpond_core::access::TenantLimits;
 use millpond_core::backup::wire::ExtendedRequest;
-use millpond_core::backup::{RestoreHistory, RestoreOrigin, RestoreProgress, SavedDelete, ancestors, is_backup_id};
+use millpond_core::backup::{
+    RestoreHistory, RestoreOrigin, RestoreProgress, SavedDelete, SourceTier, ancestors, is_backup_id,
+};
 use millpond_core::cluster::{ClusterCommand, ClusterState};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::consumer::SavedGroup;
@@ -37,7 +39,9 @@ use crate::kafka::{GroupChange, KafkaHandle};
 use crate::metadata::catalogue::{change_catalogue, record_settings, settle_rules};
 use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
 use crate::metadata::routes::cluster::forward_command;
+use crate::runtime::env::store::StoreError;
 use crate::status::remote::lagging_nodes;
+use crate::stores::ownership::marked_tiers;
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, directory_url};
 
@@ -49,26 +53,34 @@ pub fn routes(context: NodeContext, kafka: KafkaHandle) -> Routes {
         .build()
 }
 
-/// Returns the delete requests that the cluster `source` has published in this cluster's tier store, or `None` if that cannot be read.
-async fn published_deletes(context: &NodeContext, source: Option<ClusterId>) -> Option<Vec<SavedDelete>> {
-    let Some(source) = source.filter(|_| context.tier.url().is_some()) else { return Some(Vec::new()) };
-    let read =
-        async { described::<ClusterDescription>(&*context.tier.store().await?, source, ShardId::METADATA).await };
-    Some(timeout(2 * limits::TIER_SILENCE_MAX, read).await.ok()?.ok()?.map_or_else(Vec::new, |found| found.deletes))
+async fn source_tier(context: &NodeContext, source: Option<ClusterId>) -> Result<SourceTier, StoreError> {
+    let Some((source, url)) = source.zip(context.tier.url()) else { return Ok(SourceTier::default()) };
+    let (store, own) = (context.tier.store().await?, context.tier.directory().map(|own| own.id));
+    let mut found = SourceTier { deletes: None, unused_url: Some(url) };
+    for directory in marked_tiers(&*store).await?.into_iter().filter(|directory| Some(*directory) != own) {
+        found.unused_url = None;
+        let other = described::<ClusterDescription>(&*store, directory, ShardId::METADATA).await?;
+        if let Some(other) = other.filter(|other| other.cluster == source || other.ancestors.contains(&source)) {
+            found.deletes.get_or_insert_default().extend(other.deletes);
+        }
+    }
+    Ok(found)
 }
 
 async fn history(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let params = RequestParams::from_query(request.uri().query())?;
     let source = params.get("source").map(|id| u128::from_str_radix(id, 16).map(ClusterId)).transpose();
     let source = source.map_err(|_| RequestError::bad_request("`source` is not a cluster id"))?;
-    let published_deletes = published_deletes(&context, source).await;
+    // An outage of the tier must not stop a restore. The command says that it could not check.
+    let source_tier = timeout(2 * limits::TIER_SILENCE_MAX, source_tier(&context, source)).await;
+    let source_tier = source_tier.ok().and_then(Result::ok).unwrap_or_default();
     let cluster = upgraded_cluster(&context, ClusterVersion::RECOVERY, "records of restores").await?;
     let restores = cluster.catalogue().all::<RestoreProgress>().map_err(unavailable)?;
     let ancestors = ancestors(cluster.catalogue()).map_err(unavailable)?.iter().map(ToString::to_string).collect();
     let restores = restores.into_iter().map(|restore| restore.value).collect();
     let requests = cluster.catalogue().all().map_err(unavailable)?.into_iter();
     let deletes = requests.filter_map(|request| Some(SavedDelete::new(cluster.id()?, request))).collect();
-    Ok(json(StatusCode::OK, &RestoreHistory { restores, ancestors, deletes, published_deletes }))
+    Ok(json(StatusCode::OK, &RestoreHistory { restores, ancestors, deletes, source_tier }))
 }
 
 async fn save_progress(context: NodeContext, request: Request) -> Result<Response, RequestError> {

@@ -1,12 +1,13 @@
 //! The delete requests that a restore applies. The original cluster may add and cancel them while the restore runs or is interrupted.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use millpond_actors::backup::store::BackupStore;
-use millpond_core::backup::{BackupManifest, RestoreProgress, SavedDelete};
+use millpond_core::backup::{BackupManifest, RestoreHistory, RestoreProgress, SavedDelete, SourceTier};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::query::deletion::Deletion;
 use millpond_core::time::to_rfc3339;
@@ -39,6 +40,7 @@ pub(super) struct Requests<'a> {
     saved_by_target: Vec<SavedDelete>,
     /// Those that the target lists.
     pub(super) target: Vec<SavedDelete>,
+    tier: SourceTier,
 }
 
 impl<'a> Requests<'a> {
@@ -47,6 +49,8 @@ impl<'a> Requests<'a> {
         manifest: &'a BackupManifest,
         target: &RestoreTarget,
     ) -> Result<Self> {
+        let RestoreHistory { deletes: listed, source_tier: tier, .. } =
+            target.history_with(manifest.cluster()).await?.unwrap_or_default();
         let lineage = store.lineage().await?;
         // Below cluster version 11, a backup does not say which requests of its ancestors were applied already.
         let ignored = if manifest.history.is_none() { lineage.ancestors(manifest.cluster()) } else { BTreeSet::new() };
@@ -58,26 +62,52 @@ impl<'a> Requests<'a> {
             relatives.extend(at_any_offset(*cluster).await?);
         }
         let saved_by_target = at_any_offset(target.cluster).await?;
-        relatives.retain(|later| !manifest.history.iter().any(|history| history.inherited_deletes.contains(&later.id)));
         let mut source = saved_deletes(store, manifest.cluster()).await?;
+        // Either the store has missed these or the tier their cancellation, so the operator is asked.
+        for published in tier.deletes.iter().flatten().filter(|it| it.request.selection().is_some()) {
+            if source.iter().chain(&relatives).all(|saved| saved.id != published.id) {
+                let is_own = published.cluster == manifest.cluster().0;
+                relatives.push(if is_own {
+                    published.clone().for_backup(manifest.ended)
+                } else {
+                    published.clone().at_any_offset()
+                });
+            }
+        }
+        relatives.retain(|later| !manifest.history.iter().any(|history| history.inherited_deletes.contains(&later.id)));
         // Only this backup is asked, because any other may be a copy's.
         let (horizon, is_finished) =
             (manifest.horizon(), |id: &String| manifest.history.iter().any(|it| it.inherited_deletes.contains(id)));
         let disowned = source
             .extract_if(.., |saved| manifest.deletes.is_some() && horizon.disowns(saved) && !is_finished(&saved.id));
         relatives.extend(disowned.map(|saved| saved.for_backup(manifest.ended)));
-        let target = target.history().await?.unwrap_or_default().deletes;
-        Ok(Self { manifest, source, relatives, saved_by_target, target })
+        Ok(Self { manifest, source, relatives, saved_by_target, target: listed, tier })
     }
 
-    /// Fails if the store lacks a request that the cluster's newest backup names as finished, or that it has `published` in its tier,
+    /// Fails if the target would take an empty mount point for the old tier. Says so if the store may be an older copy unnoticed.
+    pub(super) fn check_tier(&self, url: &BackupStoreUrl, may_be_empty: bool) -> Result<()> {
+        let Some(history) = &self.manifest.history else { return Ok(()) };
+        if let Some((old, unused)) = history.used_tier.as_ref().zip(self.tier.unused_url.as_ref()) {
+            ensure!(
+                may_be_empty || !unused.starts_with("file:") || Path::new(old) != Path::new(unused),
+                "the tier {} lacks what the backup's cluster stored there. Mount it. If it is lost, pass --empty-tier",
+                escaped(unused)
+            );
+        }
+        let why = if !history.backup_stores.iter().any(|store| url.is(store)) {
+            "the backup was made at another URL"
+        } else if history.used_tier.is_some() && self.tier.deletes.is_none() {
+            "the old tier was not read"
+        } else {
+            return Ok(());
+        };
+        eprintln!("note: {why}; if this is a copy of the backup store, repeat the deletes since it was copied");
+        Ok(())
+    }
+
+    /// Fails if the store lacks a request that the cluster's newest backup names as finished, or that the tier names,
     /// unless that is ignored.
-    pub(super) async fn check_complete(
-        &self,
-        store: &BackupStore,
-        published: Vec<SavedDelete>,
-        choice: Option<LaterDeletes>,
-    ) -> Result<()> {
+    pub(super) async fn check_complete(&self, store: &BackupStore, choice: Option<LaterDeletes>) -> Result<()> {
         let (saved, manifest) = (self.ids(), self.manifest);
         let inherited = manifest.history.as_ref().map_or(&[][..], |history| &history.inherited_deletes);
         let is_missing = |id: &String| !saved.contains(id) && !inherited.contains(id);
@@ -92,7 +122,10 @@ impl<'a> Requests<'a> {
             doubtful.append(&mut lost);
         }
         // An older copy of the store has no sign of the requests since.
-        lost.extend(published.into_iter().filter(|it| manifest.may_hold(it)).map(|it| it.id).filter(is_missing));
+        let is_later = |it: &&SavedDelete| {
+            if it.cluster == manifest.cluster().0 { manifest.may_hold(it) } else { it.request.created > manifest.began }
+        };
+        lost.extend(self.tier.deletes.iter().flatten().filter(is_later).map(|it| it.id.clone()).filter(is_missing));
         let listed = |ids: &BTreeSet<String>| escaped(&Vec::from_iter(ids.iter().map(String::as_str)).join(", "));
         if !doubtful.is_empty() {
             eprintln!(
@@ -107,6 +140,14 @@ impl<'a> Requests<'a> {
                 "warning: these delete requests could still be cancelled, and a backup store that was down may lack them. If their \
                  cluster is lost, repeat them in this one: {}",
                 listed(&open)
+            );
+        }
+        let is_unpublished =
+            |id: &&String| self.tier.deletes.as_ref().is_some_and(|all| all.iter().all(|it| it.id != **id));
+        for id in open.iter().filter(is_unpublished) {
+            eprintln!(
+                "warning: delete request {} is applied, but the old tier lacks it, so it may have been cancelled",
+                escaped(id)
             );
         }
         if !lost.is_empty() {
@@ -159,16 +200,21 @@ impl<'a> Requests<'a> {
     pub(super) fn compile(&self, choice: Option<LaterDeletes>) -> Result<(BTreeSet<String>, Vec<Arc<Deletion>>)> {
         let source = self.source.iter().map(|saved| saved.clone().for_backup(self.manifest.ended));
         let mut saved: Vec<_> = source.chain(self.saved_by_target.clone()).collect();
-        let mut later = if choice == Some(LaterDeletes::Ignore) { Vec::new() } else { self.relatives.clone() };
+        let mut later = self.relatives.clone();
         // A recovered cluster saves the requests that it has inherited once more.
         later.retain(|later| saved.iter().all(|own| own.id != later.id));
         ensure!(
             later.is_empty() || choice.is_some(),
             "records were deleted in a cluster that was restored, recovered or copied from this one or from its source, or in that \
-             source, or before a rollback. To leave them out, pass `--later-deletes apply`. If that cluster was only a copy, or old \
+             source, or before a rollback, or while this store was out of reach. To leave them out, pass `--later-deletes apply`. If that cluster was only a copy, or old \
              nodes that returned after a recovery, pass `--later-deletes ignore`:\n{}",
             later.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
         );
+        if choice == Some(LaterDeletes::Ignore) {
+            later.drain(..).for_each(|ignored| {
+                eprintln!("note: keeping the records of this delete request:\n{}", ignored.summary())
+            });
+        }
         saved.extend(later);
         let ids = saved.iter().chain(&self.target).map(|saved| saved.id.clone()).collect();
         for own in &self.target {
@@ -207,15 +253,6 @@ impl<'a> Requests<'a> {
             lines.extend([advice.to_owned()].into_iter().chain(others));
         }
         (!lines.is_empty()).then(|| lines.join("\n"))
-    }
-}
-
-/// Without the old tier, nothing tells whether a copy of a store is current.
-pub(super) fn note_if_copied(manifest: &BackupManifest, url: &BackupStoreUrl) {
-    if manifest.history.as_ref().is_some_and(|history| !history.backup_stores.iter().any(|store| url.is(store))) {
-        eprintln!(
-            "note: the backup was made at another URL; if this is a copy of that store, repeat the deletes since it was copied"
-        );
     }
 }
 

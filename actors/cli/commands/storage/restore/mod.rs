@@ -97,6 +97,9 @@ pub(crate) struct Args {
     /// Go on without the records whose objects in the store are damaged or missing
     #[arg(long)]
     accept_data_loss: bool,
+    /// Go on although the directory of the old cluster's tier is empty, as an unmounted share is
+    #[arg(long)]
+    empty_tier: bool,
     /// Resume a restore that stopped over 12 hours ago, and store the last records that it sent twice
     #[arg(long)]
     accept_duplicates: bool,
@@ -141,12 +144,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         saved.as_ref().is_none_or(|saved| saved.groups.is_empty()) || target.history().await?.is_some(),
         "the backup has consumer groups, which would skip messages in this cluster; first run `millpond upgrade finish`"
     );
-    let published = target.published_deletes(&manifest).await?;
-    if published.is_empty() {
-        deletes::note_if_copied(&manifest, &args.from);
-    }
     let mut requests = Requests::read(&store, &manifest, &target).await?;
-    requests.check_complete(&store, published, args.later_deletes).await?;
+    requests.check_tier(&args.from, args.empty_tier)?;
+    requests.check_complete(&store, args.later_deletes).await?;
     let (ids, deletions) = requests.compile(args.later_deletes)?;
     requests.name_unconfirmed();
     let mut progress = match target.saved_progress(&store).await? {

@@ -8,7 +8,7 @@ use hyper::{Method, StatusCode};
 use millpond_actors::backup::store::BackupStore;
 use millpond_api::restore::RESTORE_PROGRESS_PATH;
 use millpond_core::access::AUDIT_TENANT;
-use millpond_core::backup::{BackupManifest, Lineage, RestoreHistory, RestoreOrigin, RestoreProgress, SavedDelete};
+use millpond_core::backup::{Lineage, RestoreHistory, RestoreOrigin, RestoreProgress};
 use millpond_core::id::ClusterId;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -38,18 +38,9 @@ impl RestoreTarget {
         self.history_at(RESTORE_PROGRESS_PATH).await
     }
 
-    /// Returns the delete requests of a backup's cluster that the target finds in its tier.
-    pub(super) async fn published_deletes(&self, manifest: &BackupManifest) -> Result<Vec<SavedDelete>> {
-        // An attached cluster keeps the directory of its predecessor.
-        let own = manifest.history.as_ref().and_then(|history| history.own_directory.as_deref());
-        let source = own.and_then(|id| u128::from_str_radix(id, 16).ok()).map_or(manifest.cluster(), ClusterId);
-        let history = self.history_at(&format!("{RESTORE_PROGRESS_PATH}?source={source}")).await?;
-        if history.as_ref().is_some_and(|history| history.published_deletes.is_none()) {
-            eprintln!(
-                "warning: the cluster cannot read its tier, so only the backup store tells which records were deleted"
-            );
-        }
-        Ok(history.and_then(|history| history.published_deletes).unwrap_or_default())
+    /// Like [`Self::history`], with what the cluster's tier store has about `source`.
+    pub(super) async fn history_with(&self, source: ClusterId) -> Result<Option<RestoreHistory>> {
+        self.history_at(&format!("{RESTORE_PROGRESS_PATH}?source={source}")).await
     }
 
     async fn history_at(&self, path: &str) -> Result<Option<RestoreHistory>> {
