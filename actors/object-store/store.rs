@@ -153,6 +153,11 @@ impl Store {
         Ok(Ring::list(&self.backend).await?.unretired_since())
     }
 
+    /// Fails unless the store can be read without the master keys that a rotation has replaced.
+    pub async fn verify_keys(&self) -> Result<(), StoreError> {
+        self.keys.verify().await
+    }
+
     /// Makes the master keys that a rotation has replaced useless for this store. That cannot be undone.
     pub async fn retire_keys(&self) -> Result<(), StoreError> {
         self.keys.retire().await

@@ -102,10 +102,16 @@ impl StorageHandle {
             Ok(Err(error)) if error.kind() == StoreErrorKind::Key => return Err(error.into()),
             Ok(Err(_)) | Err(_) => return Ok(false),
         };
-        if !keys.is_empty() && copy.check_keys().await? != keys {
+        if !keys.is_empty()
+            && (copy.check_keys().await? != keys
+                || copy.unretired_since().await?.is_some() && original.unretired_since().await?.is_none())
+        {
             return Err(Refused(format!(
-                "the directory `keyring` of {url} differs from the original's; copy everything again"
+                "the directory `keyring` of {url} differs from the original's; copy everything again, and remove what the original lacks"
             )));
+        }
+        if !keys.is_empty() {
+            copy.verify_keys().await?;
         }
         let probe = format!("{dir}/probe-{:016x}", self.context.env.random.next_u64());
         // A cluster that has only attached its tier may be unable to write.

@@ -107,6 +107,11 @@ impl Keys {
         rotation
     }
 
+    pub(crate) async fn verify(&self) -> Result<(), StoreError> {
+        let file = self.read_file().await?;
+        with_relisting(|| async { Ring::list(&self.backend).await?.verify(&self.backend, &file).await }).await
+    }
+
     pub(crate) async fn retire(&self) -> Result<(), StoreError> {
         let file = self.read_file().await?;
         with_relisting(|| async { Ring::list(&self.backend).await?.retire(&self.backend, &file).await }).await

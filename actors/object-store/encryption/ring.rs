@@ -195,11 +195,19 @@ impl Ring {
         self.0.values().copied().max().filter(|_| self.data_keys().len() < self.0.len())
     }
 
-    /// Deletes the copies under older master keys. Fails unless the file unwraps the copy that stays.
+    /// Fails unless the file unwraps the greatest copy of every data key. Reads would hide damage to it while an older copy exists.
+    pub(crate) async fn verify(&self, backend: &Backend, file: &KeyFile) -> Result<(), StoreError> {
+        for (id, wrapped) in self.data_keys() {
+            Self([(wrapped, self.0[&wrapped])].into()).unwrap(backend, file, id).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the copies under older master keys.
     pub(crate) async fn retire(&self, backend: &Backend, file: &KeyFile) -> Result<(), StoreError> {
-        let kept = Self(self.data_keys().into_values().map(|wrapped| (wrapped, self.0[&wrapped])).collect());
-        for old in self.0.keys().filter(|wrapped| !kept.0.contains_key(wrapped)) {
-            kept.unwrap(backend, file, old.data_key).await?;
+        self.verify(backend, file).await?;
+        let kept = self.data_keys();
+        for old in self.0.keys().filter(|wrapped| kept[&wrapped.data_key] != **wrapped) {
             backend.delete(&old.object()).await?;
         }
         Ok(())

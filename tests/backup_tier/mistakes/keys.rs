@@ -66,8 +66,19 @@ async fn only_an_owner_with_the_new_key_or_a_command_makes_a_rotation_final() {
         source.back_up(1, "backups").await;
         assert_eq!(ring().len(), objects);
     }
-    source.world.run(&["key", "retire", "--yes", "--key-file", &key, "--store", &backups]).await;
+    copy_dir(&source.path("backups"), &source.path("copy"));
+    let (copy, retire) =
+        (url(&source.path("copy")), ["key", "retire", "--yes", "--key-file", &key, "--store", &backups]);
+    source.world.run(&retire).await;
     assert_eq!(ring().len(), 3);
+    source.assert_refused(&["move", &backups, &copy], "`keyring`").await;
+    fs::write(source.path("copy/keyring").join(ring().iter().min().unwrap().file_name().unwrap()), "").unwrap();
+    for (key, store) in [(&key, &copy), (&staging, &backups)] {
+        let status = run_failing(&["key", "status", "--key-file", key, "--store", store], &[]).await;
+        assert!(!status.contains("is not needed"), "{status}");
+    }
+    source.world.run(&["key", "add", &key]).await;
+    assert!(source.world.run_failing(&retire).await.contains("`millpond key rotate` first"));
     source.world.run(&["backup", "verify", &backups, "--key-file", &key]).await;
 }
 

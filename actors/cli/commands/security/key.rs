@@ -104,7 +104,12 @@ pub(crate) async fn run(command: Command) -> Result<ExitCode> {
             confirm(yes, "A cluster that lacks the newest master key will be unable to read these stores.")?;
             for url in stores.urls {
                 let store = open(&url, &key_file)?;
-                ensure!(!store.check_keys().await?.is_empty(), "{url} has no key ring; check the URL and its mount");
+                let (used, newest) = (store.check_keys().await?, KeyFile::read(&key_file)?.names().next());
+                ensure!(!used.is_empty(), "{url} has no key ring; check the URL and its mount");
+                ensure!(
+                    used == newest.as_slice(),
+                    "{url} still needs an older master key; run `millpond key rotate` first"
+                );
                 store.retire_keys().await?;
                 say!("{url}: replaced master keys no longer open it")?;
             }
@@ -151,9 +156,12 @@ async fn status(key_file: Option<&Path>, urls: &[BackupStoreUrl]) -> Result<Exit
             needed.push(key.id);
             is_complete &= !is_lacking;
         }
+        if let Some(key_file) = key_file.filter(|_| is_complete) {
+            open(url, key_file)?.verify_keys().await?;
+        }
     }
     // The first key is the one for the next rotation and for new stores.
-    for key in held.iter().flatten().skip(1).filter(|key| is_known && !needed.contains(&key.id)) {
+    for key in held.iter().flatten().skip(1).filter(|key| is_known && is_complete && !needed.contains(&key.id)) {
         say!("master key {key} is not needed by these stores")?;
     }
     Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })

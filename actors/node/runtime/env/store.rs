@@ -60,6 +60,11 @@ pub trait ObjectStore: Send + Sync + fmt::Debug {
         Box::pin(async { Ok(None) })
     }
 
+    /// See [`Store::verify_keys`].
+    fn verify_keys(&self) -> StoreFuture<()> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// See [`Store::retire_keys`].
     fn retire_keys(&self) -> StoreFuture<()> {
         Box::pin(async { Ok(()) })
@@ -114,6 +119,11 @@ impl ObjectStore for Store {
     fn unretired_since(&self) -> StoreFuture<Option<SystemTime>> {
         let store = self.clone();
         Box::pin(async move { Store::unretired_since(&store).await })
+    }
+
+    fn verify_keys(&self) -> StoreFuture<()> {
+        let store = self.clone();
+        Box::pin(async move { Store::verify_keys(&store).await })
     }
 
     fn retire_keys(&self) -> StoreFuture<()> {

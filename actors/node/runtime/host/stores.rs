@@ -129,6 +129,10 @@ impl ObjectStore for SystemStore {
         self.threads.run(ObjectStore::unretired_since(&self.store))
     }
 
+    fn verify_keys(&self) -> StoreFuture<()> {
+        self.threads.run(ObjectStore::verify_keys(&self.store))
+    }
+
     fn retire_keys(&self) -> StoreFuture<()> {
         self.threads.run(ObjectStore::retire_keys(&self.store))
     }
