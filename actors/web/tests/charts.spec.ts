@@ -132,15 +132,16 @@ test.describe("in a shop with an incident", () => {
 
   test("field counts start from a marked sample, and then cover the whole result", async ({ page }) => {
     const heading = region(page, "Fields").getByRole("heading");
-    const sampled = Promise.withResolvers<void>();
+    let release = () => {};
+    const sampled = new Promise<void>((resolve) => (release = resolve));
     await page.route("**/search/fields", async (route) => {
       const response = await route.fetch();
-      if ((await response.json()).records === 50_000) await sampled.promise;
+      if ((await response.json()).records === 50_000) await sampled;
       await route.fulfill({ response });
     });
     await page.goto(search(nodes, { q: "service:nginx", range: "2h" }));
     await expect(heading).toHaveText(/^Fields in a sample of [\d,]+ lines$/);
-    sampled.resolve();
+    release();
     await expect(heading).toHaveText("Fields in 50,000 lines");
     await field(page, "service_name").locator("summary").click();
     await expect(page.locator(".field-value")).toContainText(["nginx50,000"]);
