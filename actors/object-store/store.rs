@@ -153,8 +153,8 @@ impl Store {
         Ok(Ring::list(&self.backend).await?.unretired_since())
     }
 
-    /// Fails unless the store can be read without the master keys that a rotation has replaced.
-    pub async fn verify_keys(&self) -> Result<(), StoreError> {
+    /// Fails unless the store can be read without the master keys that a rotation has replaced. Returns the number of its data keys.
+    pub async fn verify_keys(&self) -> Result<usize, StoreError> {
         self.keys.verify().await
     }
 

@@ -104,14 +104,12 @@ impl StorageHandle {
         };
         if !keys.is_empty()
             && (copy.check_keys().await? != keys
+                || copy.verify_keys().await? < original.verify_keys().await?
                 || copy.unretired_since().await?.is_some() && original.unretired_since().await?.is_none())
         {
             return Err(Refused(format!(
                 "the directory `keyring` of {url} differs from the original's; copy everything again, and remove what the original lacks"
             )));
-        }
-        if !keys.is_empty() {
-            copy.verify_keys().await?;
         }
         let probe = format!("{dir}/probe-{:016x}", self.context.env.random.next_u64());
         // A cluster that has only attached its tier may be unable to write.

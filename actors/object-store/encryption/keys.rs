@@ -107,7 +107,7 @@ impl Keys {
         rotation
     }
 
-    pub(crate) async fn verify(&self) -> Result<(), StoreError> {
+    pub(crate) async fn verify(&self) -> Result<usize, StoreError> {
         let file = self.read_file().await?;
         with_relisting(|| async { Ring::list(&self.backend).await?.verify(&self.backend, &file).await }).await
     }

@@ -196,11 +196,11 @@ impl Ring {
     }
 
     /// Fails unless the file unwraps the greatest copy of every data key. Reads would hide damage to it while an older copy exists.
-    pub(crate) async fn verify(&self, backend: &Backend, file: &KeyFile) -> Result<(), StoreError> {
+    pub(crate) async fn verify(&self, backend: &Backend, file: &KeyFile) -> Result<usize, StoreError> {
         for (id, wrapped) in self.data_keys() {
             Self([(wrapped, self.0[&wrapped])].into()).unwrap(backend, file, id).await?;
         }
-        Ok(())
+        Ok(self.data_keys().len())
     }
 
     /// Deletes the copies under older master keys.

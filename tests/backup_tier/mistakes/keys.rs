@@ -77,6 +77,9 @@ async fn only_an_owner_with_the_new_key_or_a_command_makes_a_rotation_final() {
         let status = run_failing(&["key", "status", "--key-file", key, "--store", store], &[]).await;
         assert!(!status.contains("is not needed"), "{status}");
     }
+    copy_dir(&source.path("backups"), &source.path("partial"));
+    fs::remove_file(files(&source.path("partial/keyring"), "").iter().min().unwrap()).unwrap();
+    source.assert_refused(&["move", &backups, &url(&source.path("partial"))], "keyring").await;
     source.world.run(&["key", "add", &key]).await;
     assert!(source.world.run_failing(&retire).await.contains("`millpond key rotate` first"));
     source.world.run(&["backup", "verify", &backups, "--key-file", &key]).await;

@@ -61,8 +61,8 @@ pub trait ObjectStore: Send + Sync + fmt::Debug {
     }
 
     /// See [`Store::verify_keys`].
-    fn verify_keys(&self) -> StoreFuture<()> {
-        Box::pin(async { Ok(()) })
+    fn verify_keys(&self) -> StoreFuture<usize> {
+        Box::pin(async { Ok(0) })
     }
 
     /// See [`Store::retire_keys`].
@@ -121,7 +121,7 @@ impl ObjectStore for Store {
         Box::pin(async move { Store::unretired_since(&store).await })
     }
 
-    fn verify_keys(&self) -> StoreFuture<()> {
+    fn verify_keys(&self) -> StoreFuture<usize> {
         let store = self.clone();
         Box::pin(async move { Store::verify_keys(&store).await })
     }

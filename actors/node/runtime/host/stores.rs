@@ -129,7 +129,7 @@ impl ObjectStore for SystemStore {
         self.threads.run(ObjectStore::unretired_since(&self.store))
     }
 
-    fn verify_keys(&self) -> StoreFuture<()> {
+    fn verify_keys(&self) -> StoreFuture<usize> {
         self.threads.run(ObjectStore::verify_keys(&self.store))
     }
 
