@@ -173,6 +173,8 @@ pub struct SourceTier {
     pub deletes: Option<Vec<SavedDelete>>,
     /// The store's URL, if no other cluster has markers in it.
     pub unused_url: Option<String>,
+    /// Whether a part of the store could not be read.
+    pub is_partial: bool,
 }
 
 /// Returns the clusters whose records a cluster has through a restore, a recovery or their tier.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use millpond_api::restore::{
     RESTORE_PROGRESS_PATH, RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest, RestoredToken,
 };
@@ -53,18 +54,24 @@ pub fn routes(context: NodeContext, kafka: KafkaHandle) -> Routes {
         .build()
 }
 
-async fn source_tier(context: &NodeContext, source: Option<ClusterId>) -> Result<SourceTier, StoreError> {
-    let Some((source, url)) = source.zip(context.tier.url()) else { return Ok(SourceTier::default()) };
+/// Adds to `found` as it reads, so that one slow or unreadable directory does not hide the others.
+async fn search_tier(context: &NodeContext, source: ClusterId, found: &mut SourceTier) -> Result<(), StoreError> {
     let (store, own) = (context.tier.store().await?, context.tier.directory().map(|own| own.id));
-    let mut found = SourceTier { deletes: None, unused_url: Some(url) };
-    for directory in marked_tiers(&*store).await?.into_iter().filter(|directory| Some(*directory) != own) {
-        found.unused_url = None;
-        let other = described::<ClusterDescription>(&*store, directory, ShardId::METADATA).await?;
-        if let Some(other) = other.filter(|other| other.cluster == source || other.ancestors.contains(&source)) {
-            found.deletes.get_or_insert_default().extend(other.deletes);
+    let (mut directories, mut outcome) = (marked_tiers(&*store).await?, Ok(()));
+    directories.retain(|directory| Some(*directory) != own);
+    found.unused_url = context.tier.url().filter(|_| directories.is_empty());
+    let read = |directory| described::<ClusterDescription>(&*store, directory, ShardId::METADATA);
+    let mut descriptions: FuturesUnordered<_> = directories.into_iter().map(read).collect();
+    while let Some(other) = descriptions.next().await {
+        match other {
+            Ok(Some(other)) if other.cluster == source || other.ancestors.contains(&source) => {
+                found.deletes.get_or_insert_default().extend(other.deletes)
+            }
+            Ok(_) => {}
+            Err(error) => outcome = Err(error),
         }
     }
-    Ok(found)
+    outcome
 }
 
 async fn history(context: NodeContext, request: Request) -> Result<Response, RequestError> {
@@ -72,8 +79,11 @@ async fn history(context: NodeContext, request: Request) -> Result<Response, Req
     let source = params.get("source").map(|id| u128::from_str_radix(id, 16).map(ClusterId)).transpose();
     let source = source.map_err(|_| RequestError::bad_request("`source` is not a cluster id"))?;
     // An outage of the tier must not stop a restore. The command says that it could not check.
-    let source_tier = timeout(2 * limits::TIER_SILENCE_MAX, source_tier(&context, source)).await;
-    let source_tier = source_tier.ok().and_then(Result::ok).unwrap_or_default();
+    let mut source_tier = SourceTier::default();
+    if let Some(source) = source.filter(|_| context.tier.url().is_some()) {
+        let searched = timeout(2 * limits::TIER_SILENCE_MAX, search_tier(&context, source, &mut source_tier)).await;
+        source_tier.is_partial = !matches!(searched, Ok(Ok(())));
+    }
     let cluster = upgraded_cluster(&context, ClusterVersion::RECOVERY, "records of restores").await?;
     let restores = cluster.catalogue().all::<RestoreProgress>().map_err(unavailable)?;
     let ancestors = ancestors(cluster.catalogue()).map_err(unavailable)?.iter().map(ToString::to_string).collect();

@@ -86,17 +86,22 @@ impl<'a> Requests<'a> {
 
     /// Fails if the target would take an empty mount point for the old tier. Says so if the store may be an older copy unnoticed.
     pub(super) fn check_tier(&self, url: &BackupStoreUrl, may_be_empty: bool) -> Result<()> {
-        let Some(history) = &self.manifest.history else { return Ok(()) };
-        if let Some((old, unused)) = history.used_tier.as_ref().zip(self.tier.unused_url.as_ref()) {
+        let history = self.manifest.history.as_ref();
+        let used_tier = history.and_then(|history| history.used_tier.as_ref());
+        if let Some(unused) = self.tier.unused_url.as_ref().filter(|url| !may_be_empty && url.starts_with("file:")) {
             ensure!(
-                may_be_empty || !unused.starts_with("file:") || Path::new(old) != Path::new(unused),
+                used_tier.is_none_or(|old| Path::new(old) != Path::new(unused)),
                 "the tier {} lacks what the backup's cluster stored there. Mount it. If it is lost, pass --empty-tier",
                 escaped(unused)
             );
+            eprintln!(
+                "note: no other cluster has marked the tier {}; if it is a share, check that it is mounted",
+                escaped(unused)
+            );
         }
-        let why = if !history.backup_stores.iter().any(|store| url.is(store)) {
+        let why = if history.is_some_and(|history| !history.backup_stores.iter().any(|store| url.is(store))) {
             "the backup was made at another URL"
-        } else if history.used_tier.is_some() && self.tier.deletes.is_none() {
+        } else if self.tier.is_partial || used_tier.is_some() && self.tier.deletes.is_none() {
             "the old tier was not read"
         } else {
             return Ok(());
