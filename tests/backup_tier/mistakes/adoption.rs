@@ -126,6 +126,22 @@ async fn a_restore_needs_the_old_tier_mounted_and_applies_the_open_requests_of_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_goes_on_without_reading_the_old_tier_only_with_consent() {
+    let mut source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    source.restart(lose).await;
+    // A key ring makes the tier unreadable for a node without a key file.
+    fs::create_dir(source.path("tier/keyring")).unwrap();
+    fs::write(source.path(&format!("tier/keyring/1-{0:016x}-1-{0:016x}", 1)), "").unwrap();
+    source.restart(|_, settings| settings).await;
+    let restore =
+        ["restore", "--from", &url(&source.path("backups")), "--to", &source.world.url(1), "--accept-missing-deletes"];
+    assert!(run_failing(&restore[..5], &[]).await.contains("cannot read all of its tier"));
+    run_ok(&restore, &[]).await;
+    assert_eq!(records_of(&source.world, "api").await.len(), 4 * EACH);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_an_adoption_the_earlier_uploads_of_a_node_also_stay_for_the_last_owner() {
     let source = Source::start(1, "0s").await;
     source.wait_until_attachable("40 records").await;

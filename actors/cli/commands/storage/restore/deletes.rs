@@ -91,17 +91,18 @@ impl<'a> Requests<'a> {
         if let Some(unused) = self.tier.unused_url.as_ref().filter(|url| !may_be_empty && url.starts_with("file:")) {
             ensure!(
                 used_tier.is_none_or(|old| Path::new(old) != Path::new(unused)),
-                "the tier {} lacks what the backup's cluster stored there. Mount it. If it is lost, pass --empty-tier",
+                "the tier {} lacks what the backup's cluster stored there. Mount it, and move any files in the mount point there. \
+                 If it is lost, pass --empty-tier",
                 escaped(unused)
             );
             eprintln!(
-                "note: no other cluster has marked the tier {}; if it is a share, check that it is mounted",
+                "warning: no other cluster has marked the tier {}; if it is a share, check that it is mounted",
                 escaped(unused)
             );
         }
         let why = if history.is_some_and(|history| !history.backup_stores.iter().any(|store| url.is(store))) {
             "the backup was made at another URL"
-        } else if self.tier.is_partial || used_tier.is_some() && self.tier.deletes.is_none() {
+        } else if used_tier.is_some() && self.tier.deletes.is_none() {
             "the old tier was not read"
         } else {
             return Ok(());
@@ -111,8 +112,14 @@ impl<'a> Requests<'a> {
     }
 
     /// Fails if the store lacks a request that the cluster's newest backup names as finished, or that the tier names,
-    /// unless that is ignored.
-    pub(super) async fn check_complete(&self, store: &BackupStore, choice: Option<LaterDeletes>) -> Result<()> {
+    /// unless that is accepted.
+    pub(super) async fn check_complete(&self, store: &BackupStore, is_accepted: bool) -> Result<()> {
+        if self.tier.is_partial {
+            let why = "the cluster cannot read all of its tier in time, which may have delete requests that the store has missed";
+            let is_used = self.manifest.history.as_ref().is_some_and(|history| history.used_tier.is_some());
+            ensure!(is_accepted || !is_used, "{why}. Try again, or pass --accept-missing-deletes");
+            eprintln!("warning: {why}");
+        }
         let (saved, manifest) = (self.ids(), self.manifest);
         let inherited = manifest.history.as_ref().map_or(&[][..], |history| &history.inherited_deletes);
         let is_missing = |id: &String| !saved.contains(id) && !inherited.contains(id);
@@ -161,8 +168,9 @@ impl<'a> Requests<'a> {
                 listed(&lost)
             );
             ensure!(
-                choice == Some(LaterDeletes::Ignore),
-                "{why}. Restore a newer backup, or replace `deletes/` from a copy of the store. To go on, pass `--later-deletes ignore`"
+                is_accepted,
+                "{why}. Restore a newer backup, or replace `deletes/` from a copy of the store. If a trial restore made them, or \
+                 to go on anyway, pass --accept-missing-deletes"
             );
             eprintln!("warning: {why}");
         }

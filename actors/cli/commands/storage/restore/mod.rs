@@ -100,6 +100,9 @@ pub(crate) struct Args {
     /// Go on although the directory of the old cluster's tier is empty, as an unmounted share is
     #[arg(long)]
     empty_tier: bool,
+    /// Go on although the store lacks finished delete requests, or the old tier cannot be searched for them. Their records come back
+    #[arg(long)]
+    accept_missing_deletes: bool,
     /// Resume a restore that stopped over 12 hours ago, and store the last records that it sent twice
     #[arg(long)]
     accept_duplicates: bool,
@@ -145,11 +148,14 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         "the backup has consumer groups, which would skip messages in this cluster; first run `millpond upgrade finish`"
     );
     let mut requests = Requests::read(&store, &manifest, &target).await?;
-    requests.check_tier(&args.from, args.empty_tier)?;
-    requests.check_complete(&store, args.later_deletes).await?;
+    let earlier = target.saved_progress(&store).await?;
+    requests.check_tier(&args.from, args.empty_tier || earlier.is_some())?;
+    requests
+        .check_complete(&store, args.accept_missing_deletes || args.later_deletes == Some(LaterDeletes::Ignore))
+        .await?;
     let (ids, deletions) = requests.compile(args.later_deletes)?;
     requests.name_unconfirmed();
-    let mut progress = match target.saved_progress(&store).await? {
+    let mut progress = match earlier {
         Some(saved) => resume(saved, &target, args.accept_duplicates).await?,
         None => {
             let drops_by_size = !args.other_retention && report.retention.is_some_and(|it| it.bytes.is_some());
