@@ -22,6 +22,7 @@ mod run;
 pub(crate) mod saver;
 pub mod seal;
 pub mod service;
+mod source_tier;
 pub mod store;
 #[cfg(test)]
 mod tests;

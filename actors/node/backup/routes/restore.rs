@@ -9,15 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use millpond_api::restore::{
     RESTORE_PROGRESS_PATH, RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest, RestoredToken,
 };
 use millpond_core::access::TenantLimits;
 use millpond_core::backup::wire::ExtendedRequest;
-use millpond_core::backup::{
-    RestoreHistory, RestoreOrigin, RestoreProgress, SavedDelete, SourceTier, ancestors, is_backup_id,
-};
+use millpond_core::backup::{RestoreHistory, RestoreOrigin, RestoreProgress, SavedDelete, ancestors, is_backup_id};
 use millpond_core::cluster::{ClusterCommand, ClusterState};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::consumer::SavedGroup;
@@ -25,11 +22,10 @@ use millpond_core::id::{ClusterId, ClusterVersion, NodeId, ShardId};
 use millpond_core::kafka::groups::GroupOffsets;
 use millpond_core::kafka::offset_base::RepeatedOffsets;
 use millpond_core::limits;
-use millpond_core::recovery::description::ClusterDescription;
 use tokio::time::timeout;
 
 use crate::backup::claims;
-use crate::backup::{locations, peer};
+use crate::backup::{locations, peer, source_tier};
 use crate::context::NodeContext;
 use crate::http::common::body::read_json_limited;
 use crate::http::common::params::RequestParams;
@@ -40,10 +36,7 @@ use crate::kafka::{GroupChange, KafkaHandle};
 use crate::metadata::catalogue::{change_catalogue, record_settings, settle_rules};
 use crate::metadata::routes::catalogue::{audited, unavailable, upgraded_cluster};
 use crate::metadata::routes::cluster::forward_command;
-use crate::runtime::env::store::StoreError;
 use crate::status::remote::lagging_nodes;
-use crate::stores::ownership::marked_tiers;
-use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, directory_url};
 
 pub fn routes(context: NodeContext, kafka: KafkaHandle) -> Routes {
@@ -54,36 +47,11 @@ pub fn routes(context: NodeContext, kafka: KafkaHandle) -> Routes {
         .build()
 }
 
-/// Adds to `found` as it reads, so that one slow or unreadable directory does not hide the others.
-async fn search_tier(context: &NodeContext, source: ClusterId, found: &mut SourceTier) -> Result<(), StoreError> {
-    let (store, own) = (context.tier.store().await?, context.tier.directory().map(|own| own.id));
-    let (mut directories, mut outcome) = (marked_tiers(&*store).await?, Ok(()));
-    directories.retain(|directory| Some(*directory) != own);
-    found.unused_url = context.tier.url().filter(|_| directories.is_empty());
-    let read = |directory| described::<ClusterDescription>(&*store, directory, ShardId::METADATA);
-    let mut descriptions: FuturesUnordered<_> = directories.into_iter().map(read).collect();
-    while let Some(other) = descriptions.next().await {
-        match other {
-            Ok(Some(other)) if other.cluster == source || other.ancestors.contains(&source) => {
-                found.deletes.get_or_insert_default().extend(other.deletes)
-            }
-            Ok(_) => {}
-            Err(error) => outcome = Err(error),
-        }
-    }
-    outcome
-}
-
 async fn history(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let params = RequestParams::from_query(request.uri().query())?;
     let source = params.get("source").map(|id| u128::from_str_radix(id, 16).map(ClusterId)).transpose();
     let source = source.map_err(|_| RequestError::bad_request("`source` is not a cluster id"))?;
-    // An outage of the tier must not stop a restore. The command says that it could not check.
-    let mut source_tier = SourceTier::default();
-    if let Some(source) = source.filter(|_| context.tier.url().is_some()) {
-        let searched = timeout(2 * limits::TIER_SILENCE_MAX, search_tier(&context, source, &mut source_tier)).await;
-        source_tier.is_partial = !matches!(searched, Ok(Ok(())));
-    }
+    let source_tier = source_tier::find(&context, source).await;
     let cluster = upgraded_cluster(&context, ClusterVersion::RECOVERY, "records of restores").await?;
     let restores = cluster.catalogue().all::<RestoreProgress>().map_err(unavailable)?;
     let ancestors = ancestors(cluster.catalogue()).map_err(unavailable)?.iter().map(ToString::to_string).collect();

@@ -96,7 +96,7 @@ impl<'a> Requests<'a> {
                 escaped(unused)
             );
             eprintln!(
-                "warning: no other cluster has marked the tier {}; if it is a share, check that it is mounted",
+                "warning: the tier {} has nothing of the backup's cluster; if it is a share, check that it is mounted",
                 escaped(unused)
             );
         }
