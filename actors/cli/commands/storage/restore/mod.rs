@@ -150,9 +150,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let mut requests = Requests::read(&store, &manifest, &target).await?;
     let earlier = target.saved_progress(&store).await?;
     requests.check_tier(&args.from, args.empty_tier || earlier.is_some())?;
-    requests
-        .check_complete(&store, args.accept_missing_deletes || args.later_deletes == Some(LaterDeletes::Ignore))
-        .await?;
+    let may_be_missing = args.accept_missing_deletes || args.later_deletes == Some(LaterDeletes::Ignore);
+    requests.check_complete(&store, may_be_missing).await?;
     let (ids, deletions) = requests.compile(args.later_deletes)?;
     requests.name_unconfirmed();
     let mut progress = match earlier {
