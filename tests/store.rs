@@ -14,7 +14,7 @@ use crate::harness::s3::TestBucket;
 const NAME: &str = "shard/1/object";
 
 fn open(url: &str, variables: &[(String, String)], key_file: Option<PathBuf>) -> Store {
-    let options = StoreOptions { key_file, create_dir: false, profile: Profile::Tier };
+    let options = StoreOptions { key_file, profile: Profile::Tier, ..StoreOptions::default() };
     Store::open_with_variables(url, options, variables).unwrap()
 }
 

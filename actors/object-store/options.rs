@@ -16,6 +16,8 @@ pub enum Profile {
 pub struct StoreOptions {
     /// The master keys. With a key file, all new objects are encrypted. It is read whenever a data key must be wrapped or unwrapped.
     pub key_file: Option<PathBuf>,
+    /// The directory of a node, whose `keyring/` keeps a spare copy of each wrapped data key.
+    pub data_dir: Option<PathBuf>,
     /// Whether opening a `file://` store creates its directory. No later request does.
     pub create_dir: bool,
     pub profile: Profile,

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::ready;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
@@ -45,7 +44,7 @@ impl Store {
         variables: &[(String, String)],
     ) -> Result<Self, StoreError> {
         let backend = Arc::new(Backend::open(url, &options, variables)?);
-        let keys = Arc::new(Keys::new(Arc::clone(&backend), options.key_file));
+        let keys = Arc::new(Keys::new(Arc::clone(&backend), options));
         Ok(Self { backend, keys, headers: Arc::default() })
     }
 
@@ -148,19 +147,15 @@ impl Store {
         self.keys.rotate().await
     }
 
-    /// Returns the time of the last rotation, if older master keys still open the objects from before it. This needs no key file.
-    pub async fn unretired_since(&self) -> Result<Option<SystemTime>, StoreError> {
-        Ok(Ring::list(&self.backend).await?.unretired_since())
-    }
-
-    /// Fails unless the store can be read without the master keys that a rotation has replaced. Returns the number of its data keys.
+    /// Fails unless the key file unwraps every data key, and returns their number.
     pub async fn verify_keys(&self) -> Result<usize, StoreError> {
         self.keys.verify().await
     }
 
-    /// Makes the master keys that a rotation has replaced useless for this store. That cannot be undone.
-    pub async fn retire_keys(&self) -> Result<(), StoreError> {
-        self.keys.retire().await
+    /// Puts back the spare copies of the data keys that the key file no longer unwraps, and returns their number. The data key that the
+    /// rotation added is given up, so its objects count as corrupt. Giving up more than one needs `accepts_loss`.
+    pub async fn undo_rotation(&self, accepts_loss: bool) -> Result<usize, StoreError> {
+        self.keys.undo(accepts_loss).await
     }
 
     pub(crate) async fn key_for_write(&self, name: &str) -> Result<Option<SecretKey>, StoreError> {

@@ -38,8 +38,17 @@ impl Fixture {
     }
 
     fn open(&self, key_file: Option<&str>) -> Store {
+        self.open_with(key_file, None)
+    }
+
+    fn node(&self, name: &str) -> Store {
+        fs::create_dir_all(self.path(name)).unwrap();
+        self.open_with(Some("key"), Some(self.path(name)))
+    }
+
+    fn open_with(&self, key_file: Option<&str>, data_dir: Option<PathBuf>) -> Store {
         let key_file = key_file.map(|name| self.path(name));
-        let options = StoreOptions { key_file, create_dir: false, profile: Profile::Tier };
+        let options = StoreOptions { key_file, data_dir, create_dir: false, profile: Profile::Tier };
         Store::open(&format!("file://{}", self.path("store").display()), options).unwrap()
     }
 
@@ -295,9 +304,6 @@ async fn a_rotation_frees_the_old_master_key_and_reaches_running_nodes() {
     assert_ne!(fixture.data_key_of("old"), fixture.data_key_of("new"));
     assert_eq!(fs::read(fixture.object("old")).unwrap(), before);
 
-    assert_eq!(kind(stale.retire_keys().await), Key);
-    assert_eq!(fixture.open(Some("stale")).get("old").await.unwrap(), data(9));
-    node.retire_keys().await.unwrap();
     assert_eq!(kind(stale.get("old").await), Key);
     assert_eq!(kind(stale.rotate().await), Key);
     fixture.keep_newest("key", "stale");
@@ -305,15 +311,57 @@ async fn a_rotation_frees_the_old_master_key_and_reaches_running_nodes() {
 }
 
 #[tokio::test]
+async fn spare_keys_outlast_a_rotation_with_the_wrong_file_and_undo_it() {
+    let fixture = Fixture::new();
+    fixture.node("stale").put("first", data(1)).await.unwrap();
+    fixture.node("node").check_keys().await.unwrap();
+    KeyFile::add(&fixture.path("key")).unwrap();
+    fixture.encrypted().rotate().await.unwrap();
+    fixture.node("node").put("second", data(2)).await.unwrap();
+    assert_eq!(fs::read_dir(fixture.path("node/keyring")).unwrap().count(), 2);
+
+    fs::copy(fixture.path("key"), fixture.path("wrong")).unwrap();
+    KeyFile::add(&fixture.path("wrong")).unwrap();
+    let wrong = || fixture.open(Some("wrong"));
+    wrong().rotate().await.unwrap();
+    wrong().put("third", data(3)).await.unwrap();
+    assert_eq!(kind(fixture.encrypted().get("first").await), Key);
+    assert_eq!(fixture.node("node").get("first").await.unwrap(), data(1));
+    assert_eq!(kind(fixture.node("node").put("fourth", data(4)).await), Key);
+
+    let ring = fixture.ring();
+    assert_eq!(kind(fixture.node("empty").undo_rotation(true).await), Key);
+    assert_eq!(kind(fixture.node("stale").undo_rotation(false).await), Key);
+    assert_eq!(fixture.ring(), ring);
+    for restored in [2, 0] {
+        assert_eq!(fixture.node("node").undo_rotation(false).await.unwrap(), restored);
+    }
+    assert_eq!(fixture.encrypted().rotate().await.unwrap().data_keys, 3);
+    assert_eq!(fixture.encrypted().get("second").await.unwrap(), data(2));
+    assert_eq!(kind(fixture.encrypted().get("third").await), Corrupt);
+    assert_eq!(wrong().rotate().await.unwrap().data_keys, 5);
+    assert_eq!(wrong().get("third").await.unwrap(), data(3));
+}
+
+#[tokio::test]
+async fn a_spare_key_does_not_hide_a_damaged_ring() {
+    let fixture = Fixture::new();
+    fixture.node("node").put(NAME, data(9)).await.unwrap();
+    fs::write(fixture.ring().remove(0), "").unwrap();
+    assert_eq!(kind(fixture.node("node").put(NAME, data(9)).await), Key);
+}
+
+#[tokio::test]
 async fn a_rotation_that_was_interrupted_can_be_repeated() {
     let fixture = Fixture::new();
     fixture.encrypted().put(NAME, data(9)).await.unwrap();
+    let old = fixture.ring().remove(0);
+    let wrapped = fs::read(&old).unwrap();
     let master = KeyFile::add(&fixture.path("key")).unwrap();
     fixture.encrypted().rotate().await.unwrap();
-    assert!(fixture.encrypted().unretired_since().await.unwrap().is_some());
+    fs::write(old, wrapped).unwrap();
+    assert_eq!(fixture.encrypted().master_keys().await.unwrap().len(), 2);
     fixture.encrypted().rotate().await.unwrap();
-    fixture.encrypted().retire_keys().await.unwrap();
-    assert_eq!((fixture.encrypted().unretired_since().await.unwrap(), fixture.ring().len()), (None, 3));
     assert_eq!(Vec::from_iter(fixture.encrypted().master_keys().await.unwrap()), [(master, 3)]);
     assert_eq!(fixture.encrypted().get(NAME).await.unwrap(), data(9));
 }
@@ -341,11 +389,7 @@ async fn racing_first_writes_and_rotations_lose_no_data_key() {
             fs::copy(fixture.path("key"), fixture.path(copy)).unwrap();
         }
         // The rotation with the older file may be refused.
-        let rotate = |file| async move {
-            let store = fixture.open(Some(file));
-            drop(store.rotate().await);
-            drop(store.retire_keys().await);
-        };
+        let rotate = |file| async move { drop(fixture.open(Some(file)).rotate().await) };
         tokio::join!(join_all(["two", "three", "two"].map(rotate)), join_all((4..8).map(write)));
         fixture.encrypted().rotate().await.unwrap();
         fixture.keep_newest("key", "newest");

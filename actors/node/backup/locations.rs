@@ -12,6 +12,7 @@ use millpond_core::config::{BackupStoreUrl, Config};
 use millpond_core::id::{NodeId, ShardId};
 use millpond_core::limits::{ACCESS_APPLIED_WITHIN, BACKUP_DELETES_DEADLINE, MAINTENANCE_INTERVAL};
 use millpond_core::recovery::description::ClusterDescription;
+use millpond_store::StoreOptions;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 use xxhash_rust::xxh3::xxh3_128;
@@ -155,14 +156,19 @@ pub(crate) async fn open_store(
     url: BackupStoreUrl,
     may_create: bool,
 ) -> Result<BackupStore, BackupStoreError> {
-    open_with(&context.config(), url, may_create).await
+    let config = context.config();
+    let data_dir = Some(config.node.data.clone().into());
+    open_with(&config, url, StoreOptions { data_dir, create_dir: may_create, ..StoreOptions::default() }).await
 }
 
-async fn open_with(config: &Config, url: BackupStoreUrl, may_create: bool) -> Result<BackupStore, BackupStoreError> {
+async fn open_with(
+    config: &Config,
+    url: BackupStoreUrl,
+    options: StoreOptions,
+) -> Result<BackupStore, BackupStoreError> {
     let failed = BackupStoreError::Open { url: url.to_string(), why: "opening it panicked".to_owned() };
-    let key_file = config.node.encryption.key_file.as_ref().map(Into::into);
-    let open = if may_create { BackupStore::create } else { BackupStore::open };
-    tokio::task::spawn_blocking(move || open(&url, key_file)).await.unwrap_or(Err(failed))
+    let options = StoreOptions { key_file: config.node.encryption.key_file.as_ref().map(Into::into), ..options };
+    tokio::task::spawn_blocking(move || BackupStore::with_options(&url, options)).await.unwrap_or(Err(failed))
 }
 
 /// See [`store::unless_silent`].
@@ -173,7 +179,7 @@ pub(super) async fn unless_silent<T>(
     work: impl Future<Output = T>,
 ) -> Option<T> {
     let responds = || async {
-        let Ok(store) = open_with(config, url.clone(), false).await else { return Ok(false) };
+        let Ok(store) = open_with(config, url.clone(), StoreOptions::default()).await else { return Ok(false) };
         Ok(store.markers().responds().await)
     };
     store::unless_silent(patience, responds, work).await
@@ -184,7 +190,7 @@ pub(crate) async fn deletes_of(config: &Config, described: &ClusterDescription) 
     let read = |url: String| async move {
         let url = BackupStoreUrl::try_from(url).ok()?;
         let read = async {
-            let store = open_with(config, url.clone(), false).await.ok()?;
+            let store = open_with(config, url.clone(), StoreOptions::default()).await.ok()?;
             let saved = store.deletes_concerning(described.cluster).await.ok()?;
             (!store.is_unused().await.ok()?).then_some(saved)
         };

@@ -20,7 +20,7 @@ use millpond_core::cluster::Recovery;
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ClusterId, ClusterVersion};
 use millpond_core::limits::BACKUP_MANIFESTS_AT_ONCE;
-use millpond_store::{ListedObject, Profile, Store, StoreError, StoreErrorKind, StoreOptions, Upload};
+use millpond_store::{ListedObject, Store, StoreError, StoreErrorKind, StoreOptions, Upload};
 use tokio::sync::OnceCell;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -130,15 +130,10 @@ impl BackupStore {
     /// # Errors
     /// Fails if the directory does not exist or the environment lacks the settings for the bucket.
     pub fn open(url: &BackupStoreUrl, key_file: Option<PathBuf>) -> Result<Self, BackupStoreError> {
-        Self::with_options(url, StoreOptions { key_file, create_dir: false, profile: Profile::Backup })
+        Self::with_options(url, StoreOptions { key_file, ..StoreOptions::default() })
     }
 
-    /// Like [`BackupStore::open`], but creates the directory if it does not exist.
-    pub fn create(url: &BackupStoreUrl, key_file: Option<PathBuf>) -> Result<Self, BackupStoreError> {
-        Self::with_options(url, StoreOptions { key_file, create_dir: true, profile: Profile::Backup })
-    }
-
-    fn with_options(url: &BackupStoreUrl, options: StoreOptions) -> Result<Self, BackupStoreError> {
+    pub(super) fn with_options(url: &BackupStoreUrl, options: StoreOptions) -> Result<Self, BackupStoreError> {
         let objects = Store::open(url.as_str(), options).map_err(BackupStoreError::Request)?;
         Ok(Self { objects, notice: Arc::default() })
     }
@@ -450,8 +445,14 @@ impl BackupStore {
         now: i64,
     ) -> Result<Option<StoredObject>, BackupStoreError> {
         let name = format!("{SEGMENTS}/{}", entry.object());
-        match self.objects.head(&name).await {
+        let mut found = self.objects.head(&name).await;
+        // A copy of the cluster may have encrypted it with a key that was given up since.
+        if found.as_ref().is_ok_and(|object| object.stored_bytes > entry.bytes) {
+            found = self.objects.get_range(&name, 0..1).await.and(found);
+        }
+        match found {
             Ok(object) => Ok(Some(stored(&object, now))),
+            Err(error) if error.kind() == StoreErrorKind::Corrupt => Ok(None),
             // S3 denies the request for a missing object if the credentials may list only a prefix. The upload reports a real denial.
             Err(error) if matches!(error.kind(), StoreErrorKind::Missing | StoreErrorKind::Denied) => Ok(None),
             Err(error) => Err(self.store_error(&name, error)),

@@ -42,7 +42,7 @@ impl TestStore {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("segments")).unwrap();
         let url = BackupStoreUrl::try_from(format!("file://{}", dir.path().display())).unwrap();
-        Self { store: BackupStore::create(&url, None).unwrap(), dir }
+        Self { store: BackupStore::open(&url, None).unwrap(), dir }
     }
 
     fn files(&self, dir: &str) -> Vec<PathBuf> {

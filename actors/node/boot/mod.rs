@@ -99,7 +99,8 @@ pub async fn boot_at(config: Config, build: BuildVersions, clock: Arc<dyn Clock>
     };
     let blocking = Arc::new(SystemThreads::start().map_err(BootError::Threads)?);
     let (halt, knobs) = (Arc::new(ProcessExit), TuningParameters::default());
-    let stores = Arc::new(SystemStores::new(config.node.encryption.key_file.as_ref().map(Into::into)));
+    let key_file = config.node.encryption.key_file.as_ref().map(Into::into);
+    let stores = Arc::new(SystemStores::new(key_file, config.node.data.clone().into()));
     let receivers = Arc::new(HttpReceivers::default());
     let env = Env { node, boot, clock, random, disk, stores, receivers, peers, blocking, halt, knobs };
     let listening = Some(ListenerSockets { admin_key, ..listening });

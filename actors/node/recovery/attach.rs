@@ -19,7 +19,7 @@ use millpond_core::recovery::{InheritedDelete, resume_offset};
 use millpond_core::retention::AcceptedRetention;
 use millpond_core::rule_record::continue_waits;
 use millpond_core::shard::first_local;
-use millpond_store::{Profile, Store, StoreError, StoreOptions};
+use millpond_store::{Store, StoreError, StoreOptions};
 
 use super::staging::{self, Staging};
 use super::survivor::Survivor;
@@ -97,7 +97,7 @@ pub async fn attach(config: Config, wanted: &str) -> Result<Attachment, AttachEr
         Err(error) => return Err(error.into()),
     }
     let key_file = config.node.encryption.key_file.as_ref().map(PathBuf::from);
-    let store = &Store::open(&url, StoreOptions { key_file, create_dir: false, profile: Profile::Backup })?;
+    let store = &Store::open(&url, StoreOptions { key_file, ..StoreOptions::default() })?;
     let (directory, mut cluster) = choose(store, wanted).await?;
     if cluster.initial_shards != config.cluster.shards {
         return Err(AttachError::ShardCount(cluster.initial_shards));

@@ -14,7 +14,7 @@ use millpond_core::limits;
 use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
 use millpond_core::shard::first_local;
 use millpond_core::storage::tier::{TieredBundle, audit, shard_prefix};
-use millpond_store::{Profile, Store, StoreError, StoreErrorKind, StoreOptions};
+use millpond_store::{Store, StoreError, StoreErrorKind, StoreOptions};
 
 use super::{Progress, ShardPlan};
 use crate::runtime::env::store::ObjectStore as _;
@@ -62,7 +62,7 @@ impl TierPlan {
         [predecessor, old, new]: [ClusterId; 3],
         expirable_before: i64,
     ) -> Result<Self, ActorError> {
-        let store = Store::open(url, StoreOptions { key_file, create_dir: false, profile: Profile::Backup })?;
+        let store = Store::open(url, StoreOptions { key_file, ..StoreOptions::default() })?;
         // Only its marker tells a tier whose bundles have all expired from an empty mount point.
         if !store.has_any(old.to_string()).await? && !store.has_any(tier_markers(old)).await? {
             return Err("it has none of the cluster's objects, so it is not mounted, or nothing was tiered yet".into());

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join};
@@ -11,7 +11,7 @@ use millpond_core::cluster::{
     ClusterCommand, Marker, NotOwned, StoreClaim, SweepFacts, UnaccountedObjects, UndecodableObject, Versioned,
 };
 use millpond_core::id::{ClusterId, ClusterVersion, NodeId};
-use millpond_core::limits::{RETENTION_FREE_AFTER, TIER_OWNER_RETRY};
+use millpond_core::limits::TIER_OWNER_RETRY;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::context::{MetadataUnreachable, NodeContext};
@@ -255,19 +255,6 @@ impl<'a> Ownership<'a> {
         Ok(store.list(MARKERS_DIR.to_owned()).await?.iter().any(is_other))
     }
 
-    /// Completes a key rotation after a day. Whoever began it may have had another key file than the store's owners.
-    async fn retire_keys(&self, store: &dyn ObjectStore) -> Result<(), StoreError> {
-        let now = UNIX_EPOCH + Duration::from_nanos(self.context.now().unsigned_abs());
-        if self.context.config().node.encryption.key_file.is_some()
-            && store.unretired_since().await?.is_some_and(|since| since + RETENTION_FREE_AFTER <= now)
-            && !self.is_shared(store).await?
-        {
-            store.retire_keys().await?;
-            tracing::info!(url = self.url, "retired the master keys that a rotation has replaced");
-        }
-        Ok(())
-    }
-
     /// Fails if a store without a marker has lost its key ring, by reading the last object in each of `dirs`. A write would begin a new ring, and
     /// its data would be lost when the old one is put back.
     pub async fn check_key_ring(&self, store: &dyn ObjectStore, dirs: Vec<String>) -> Result<(), OwnershipError> {
@@ -414,9 +401,6 @@ impl<'a> Ownership<'a> {
         if let Some(current) = current.filter(|current| markers.contains(&current.value.marker)) {
             let confirmed = current.value.marker.sequence;
             self.advance(Some(&current), &StoreClaim { confirmed, ..current.value.clone() }).await?;
-        }
-        if let Err(error) = self.retire_keys(store).await {
-            tracing::warn!(%error, "cannot retire replaced master keys; will retry");
         }
         // Old markers do no harm if they cannot be removed.
         for old in markers.into_iter().filter(|marker| claim.value.outdates(*marker)) {

@@ -103,9 +103,7 @@ impl StorageHandle {
             Ok(Err(_)) | Err(_) => return Ok(false),
         };
         if !keys.is_empty()
-            && (copy.check_keys().await? != keys
-                || copy.verify_keys().await? < original.verify_keys().await?
-                || copy.unretired_since().await?.is_some() && original.unretired_since().await?.is_none())
+            && (copy.check_keys().await? != keys || copy.verify_keys().await? < original.verify_keys().await?)
         {
             return Err(Refused(format!(
                 "the directory `keyring` of {url} differs from the original's; copy everything again, and remove what the original lacks"

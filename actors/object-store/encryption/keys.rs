@@ -12,11 +12,13 @@ use crate::encryption::key_file::{KeyFile, MasterKeyName};
 use crate::encryption::ring::{Ring, Rotation};
 use crate::error::{StoreError, StoreErrorKind};
 use crate::limits;
+use crate::options::StoreOptions;
 
 #[derive(Debug)]
 pub(crate) struct Keys {
     backend: Arc<Backend>,
     file: Option<PathBuf>,
+    data_dir: Option<PathBuf>,
     known: Mutex<KnownKeys>,
     /// Held while the ring is read, so that concurrent requests share the result.
     loading: tokio::sync::Mutex<()>,
@@ -44,8 +46,8 @@ impl KnownKeys {
 }
 
 impl Keys {
-    pub(crate) fn new(backend: Arc<Backend>, file: Option<PathBuf>) -> Self {
-        Self { backend, file, known: Mutex::default(), loading: tokio::sync::Mutex::default() }
+    pub(crate) fn new(backend: Arc<Backend>, StoreOptions { key_file: file, data_dir, .. }: StoreOptions) -> Self {
+        Self { backend, file, data_dir, known: Mutex::default(), loading: tokio::sync::Mutex::default() }
     }
 
     pub(crate) fn has_file(&self) -> bool {
@@ -85,7 +87,8 @@ impl Keys {
         let (began, ring) = (Instant::now(), Ring::list(&self.backend).await?);
         if ring.current().is_some() {
             let file = self.read_file().await?;
-            if let Some(id) = ring.locked_key(&file) {
+            self.save_spares(&ring, &file).await;
+            if let Some(id) = ring.locked_keys(&file).pop_first() {
                 ring.unwrap(&self.backend, &file, id).await?;
             }
         }
@@ -112,9 +115,30 @@ impl Keys {
         with_relisting(|| async { Ring::list(&self.backend).await?.verify(&self.backend, &file).await }).await
     }
 
-    pub(crate) async fn retire(&self) -> Result<(), StoreError> {
-        let file = self.read_file().await?;
-        with_relisting(|| async { Ring::list(&self.backend).await?.retire(&self.backend, &file).await }).await
+    pub(crate) async fn undo(&self, accepts_loss: bool) -> Result<usize, StoreError> {
+        let (file, spare) = (self.read_file().await?, self.spare_keys().await?);
+        Ring::list(&self.backend).await?.undo(&self.backend, &file, &spare, accepts_loss).await
+    }
+
+    async fn spare_keys(&self) -> Result<Backend, StoreError> {
+        let dir = self.data_dir.clone().ok_or_else(|| StoreError::key("no data directory is set".to_owned()))?;
+        blocking(move || {
+            let unreadable =
+                |error| StoreError::key(format!("cannot read the data directory {}: {error}", dir.display()));
+            let url = format!("file://{}", dir.canonicalize().map_err(unreadable)?.display());
+            Backend::open(&url, &StoreOptions::default(), &[])
+        })
+        .await
+    }
+
+    /// A failure stops nothing, because uploads are what frees a full disk.
+    async fn save_spares(&self, ring: &Ring, file: &KeyFile) {
+        let save = async { ring.save(&self.backend, file, &self.spare_keys().await?).await };
+        if self.data_dir.is_some()
+            && let Err(error) = Box::pin(save).await
+        {
+            tracing::warn!(%error, url = self.backend.url, "cannot save the spare keys of a store; will retry");
+        }
     }
 
     /// Records that the store has turned out to be encrypted, and returns the error for a process without a key file.
@@ -188,7 +212,16 @@ impl Keys {
         if let Some(key) = self.known().unwrapped.get(&id) {
             return Ok(key.clone());
         }
-        let key = ring.unwrap(&self.backend, &self.read_file().await?, id).await?;
+        let file = self.read_file().await?;
+        self.save_spares(ring, &file).await;
+        let key = match ring.unwrap(&self.backend, &file, id).await {
+            // A spare key must not hide a lost or damaged ring, because then no restore could read what is written.
+            Err(locked) if ring.locked_keys(&file).contains(&id) => {
+                let Ok(spare) = self.spare_keys().await else { return Err(locked) };
+                Ring::list(&spare).await?.unwrap(&spare, &file, id).await.map_err(|_| locked)?
+            }
+            read => read?,
+        };
         let mut keys = self.known();
         if keys.unwrapped.len() >= limits::DATA_KEYS_MAX {
             keys.unwrapped.pop_first();

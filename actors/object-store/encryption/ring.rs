@@ -9,11 +9,13 @@
 //! - A name determines the key in it, so concurrent writers never replace each other's keys. Nodes that race to create the first data key
 //!   create one each, and all of them stay.
 //! - A data key is stored before anything is encrypted with it.
-//! - A wrapped key is deleted only after the same data key was read back under a greater master key. All processes order master
+//! - A rotation deletes a wrapped key only after it has read the same data key back under a greater master key. All processes order master
 //!   keys alike, so the copy under the greatest one is never deleted.
+//!
+//! A rotation with a key file that the store's owner lacks would lock it out. So each node keeps *spare keys*: a ring in its data directory
+//! with the wrapped keys of all its stores. It reads with those, and [`Ring::undo`] puts them back.
 
-use std::collections::BTreeMap;
-use std::time::SystemTime;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::TryStreamExt;
 
@@ -25,6 +27,8 @@ use crate::error::{StoreError, StoreErrorKind};
 use crate::limits;
 
 pub(crate) const RING_DIR: &str = "keyring";
+/// The suffix of a data key that an undone rotation has added. It is kept in case its master key is found.
+const UNDONE: &str = ".undone";
 
 /// The name of a wrapped data key. The greatest is that of the current data key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,17 +36,20 @@ struct WrappedKey {
     generation: u32,
     data_key: KeyId,
     master: MasterKeyName,
+    is_undone: bool,
 }
 
 impl WrappedKey {
     fn parse(name: &str) -> Option<Self> {
+        let (name, is_undone) = name.strip_suffix(UNDONE).map_or((name, false), |name| (name, true));
         let [generation, data_key, number, id] = name.split('-').collect::<Vec<_>>().try_into().ok()?;
         let master = MasterKeyName { number: number.parse().ok()?, id: KeyId(from_hex(id)?) };
-        Some(Self { generation: generation.parse().ok()?, data_key: KeyId(from_hex(data_key)?), master })
+        Some(Self { generation: generation.parse().ok()?, data_key: KeyId(from_hex(data_key)?), master, is_undone })
     }
 
     fn object(&self) -> String {
-        format!("{RING_DIR}/{}-{}-{}-{}", self.generation, self.data_key, self.master.number, self.master.id)
+        let suffix = if self.is_undone { UNDONE } else { "" };
+        format!("{RING_DIR}/{}-{}-{}-{}{suffix}", self.generation, self.data_key, self.master.number, self.master.id)
     }
 
     async fn write(
@@ -51,7 +58,7 @@ impl WrappedKey {
         key: &SecretKey,
         master: &MasterKey,
     ) -> Result<Self, StoreError> {
-        let wrapped = Self { generation, data_key: key.id(), master: master.name() };
+        let wrapped = Self { generation, data_key: key.id(), master: master.name(), is_undone: false };
         let name = wrapped.object();
         backend.write(&name, encrypt(&master.secret, &name, key.expose()), true).await?;
         wrapped.read(backend, master).await?;
@@ -60,8 +67,8 @@ impl WrappedKey {
 
     /// Damage is a key error, because the objects that the key encrypts are intact.
     async fn read(&self, backend: &Backend, master: &MasterKey) -> Result<SecretKey, StoreError> {
-        let name = self.object();
-        let body = backend.read(&name, None).await?.body;
+        let name = Self { is_undone: false, ..*self }.object();
+        let body = backend.read(&self.object(), None).await?.body;
         let unwrap = || {
             let Ok(Encoding::Encrypted(header)) = Encoding::of(&body.peek(HEADER_BYTES)) else { return None };
             let bytes = ObjectCipher::for_header(&master.secret, &header, &name).ok()?.decrypt_all(body).ok()?;
@@ -85,15 +92,15 @@ pub struct Rotation {
     pub data_keys: usize,
 }
 
-/// A listing of a store's key ring, with the time at which each key was written.
+/// A listing of a store's key ring.
 #[derive(Debug)]
-pub(crate) struct Ring(BTreeMap<WrappedKey, SystemTime>);
+pub(crate) struct Ring(BTreeSet<WrappedKey>);
 
 impl Ring {
     pub(crate) async fn list(backend: &Backend) -> Result<Self, StoreError> {
-        let (mut listing, mut keys) = (backend.list(RING_DIR), BTreeMap::new());
+        let (mut listing, mut keys) = (backend.list(RING_DIR), BTreeSet::new());
         while let Some(object) = listing.try_next().await? {
-            keys.extend(WrappedKey::parse(&object.name).map(|key| (key, object.modified)));
+            keys.extend(WrappedKey::parse(&object.name));
             if keys.len() > limits::KEY_RING_OBJECTS_MAX {
                 return Err(backend.unavailable("list", RING_DIR, &"it has too many objects"));
             }
@@ -106,38 +113,58 @@ impl Ring {
         WrappedKey::write(backend, 1, &SecretKey::generate(), file.newest()).await.map(drop)
     }
 
+    fn in_use(&self) -> impl DoubleEndedIterator<Item = &WrappedKey> {
+        self.0.iter().filter(|wrapped| !wrapped.is_undone)
+    }
+
     /// Returns the id of the data key for new objects, or `None` if the store is not encrypted.
     pub(crate) fn current(&self) -> Option<KeyId> {
-        self.0.keys().next_back().map(|wrapped| wrapped.data_key)
+        self.in_use().next_back().map(|wrapped| wrapped.data_key)
     }
 
     /// Returns the greatest wrapped copy of each data key.
     fn data_keys(&self) -> BTreeMap<KeyId, WrappedKey> {
-        self.0.keys().map(|wrapped| (wrapped.data_key, *wrapped)).collect()
+        self.in_use().map(|wrapped| (wrapped.data_key, *wrapped)).collect()
     }
 
-    /// Returns the master keys that are needed, each with the number of data keys that it wraps.
+    /// Returns the master keys in use, each with the number of data keys that it wraps.
     pub(crate) fn master_keys(&self) -> BTreeMap<MasterKeyName, usize> {
         let mut counts = BTreeMap::new();
-        for wrapped in self.data_keys().values() {
+        for wrapped in self.in_use() {
             *counts.entry(wrapped.master).or_default() += 1;
         }
         counts
     }
 
-    /// Returns a data key that no master key in `file` wraps, if there is one.
-    pub(crate) fn locked_key(&self, file: &KeyFile) -> Option<KeyId> {
-        let opens = |id: &KeyId| self.0.keys().any(|it| it.data_key == *id && file.find(it.master.id).is_some());
-        self.data_keys().into_keys().find(|id| !opens(id))
+    /// Returns the greatest copy of each data key that a master key in `file` wraps, with that master key.
+    fn unlocked<'a>(&self, file: &'a KeyFile) -> BTreeMap<KeyId, (WrappedKey, &'a MasterKey)> {
+        self.0
+            .iter()
+            .filter_map(|wrapped| Some((wrapped.data_key, (*wrapped, file.find(wrapped.master.id)?))))
+            .collect()
+    }
+
+    /// Returns the data keys that no master key in `file` wraps.
+    pub(crate) fn locked_keys(&self, file: &KeyFile) -> BTreeSet<KeyId> {
+        let unlocked = self.unlocked(file);
+        self.data_keys().into_keys().filter(|id| !unlocked.contains_key(id)).collect()
     }
 
     /// Unwraps a data key. Fails with `Missing` if this listing lacks it or is out of date.
     pub(crate) async fn unwrap(&self, backend: &Backend, file: &KeyFile, id: KeyId) -> Result<SecretKey, StoreError> {
-        let copies = || self.0.keys().rev().filter(|wrapped| wrapped.data_key == id);
+        let copies = || self.0.iter().rev().filter(|wrapped| wrapped.data_key == id);
         let (url, path) = (&backend.url, file.path().display());
         let mut error = match copies().next() {
+            Some(wrapped) if copies().all(|copy| copy.is_undone) => StoreError::new(
+                StoreErrorKind::Corrupt,
+                format!(
+                    "an object in {url} needs master key {}, which `millpond key undo` has given up",
+                    wrapped.master
+                ),
+            ),
             Some(wrapped) => StoreError::key(format!(
-                "the key file {path} lacks master key {}, which {url} needs: use the key file that has it",
+                "the key file {path} lacks master key {}, which {url} needs: use the key file that has it. After a rotation \
+                 with the wrong file, see `millpond key undo --help`",
                 wrapped.master
             )),
             None => StoreError::new(
@@ -157,16 +184,18 @@ impl Ring {
         Err(error)
     }
 
-    /// Wraps all data keys with the file's newest master key, and adds a data key. Changes nothing unless the file unwraps every data key.
+    /// Wraps all data keys with the file's newest master key, adds a data key, and deletes the copies under older master keys. Changes
+    /// nothing unless the file unwraps every data key.
     pub(crate) async fn rotate(&self, backend: &Backend, file: &KeyFile) -> Result<Rotation, StoreError> {
         let (master, url) = (file.newest(), &backend.url);
-        let Some(current) = self.0.keys().next_back() else {
+        let Some(current) = self.0.last().filter(|_| self.current().is_some()) else {
             return Err(StoreError::key(format!(
                 "{url} has no key to rotate: check the URL; a store gets its first key when a node with a key file writes to it"
             )));
         };
-        let mut keys = Vec::new();
-        for (id, wrapped) in self.data_keys() {
+        let (mut keys, mut rotated) = (Vec::new(), self.data_keys());
+        rotated.extend(self.unlocked(file).into_iter().map(|(id, (wrapped, _))| (id, wrapped)));
+        for (&id, wrapped) in &rotated {
             keys.push((wrapped.generation, self.unwrap(backend, file, id).await?));
         }
         if let Some(newer) = self.master_keys().into_keys().find(|used| *used > master.name()) {
@@ -179,37 +208,81 @@ impl Ring {
         let generation = generation
             .ok_or_else(|| StoreError::key(format!("{url} has the maximum number of data keys: use a new store")))?;
         keys.push((generation, SecretKey::generate()));
-        if self.0.len() + keys.len() > limits::KEY_RING_OBJECTS_MAX {
-            return Err(StoreError::key(format!(
-                "{url} has too many keys of earlier rotations: run `millpond key retire` first"
-            )));
-        }
         for (generation, key) in &keys {
             WrappedKey::write(backend, *generation, key, master).await?;
+        }
+        for wrapped in self.0.iter().filter(|it| it.master < master.name() && rotated.contains_key(&it.data_key)) {
+            backend.delete(&wrapped.object()).await?;
         }
         Ok(Rotation { master: master.name(), data_keys: keys.len() })
     }
 
-    /// Returns the time of the last rotation, if older master keys still wrap copies of data keys.
-    pub(crate) fn unretired_since(&self) -> Option<SystemTime> {
-        self.0.values().copied().max().filter(|_| self.data_keys().len() < self.0.len())
-    }
-
-    /// Fails unless the file unwraps the greatest copy of every data key. Reads would hide damage to it while an older copy exists.
+    /// Fails unless the file unwraps every data key, and returns their number.
     pub(crate) async fn verify(&self, backend: &Backend, file: &KeyFile) -> Result<usize, StoreError> {
-        for (id, wrapped) in self.data_keys() {
-            Self([(wrapped, self.0[&wrapped])].into()).unwrap(backend, file, id).await?;
+        let keys = self.data_keys();
+        for id in keys.keys() {
+            self.unwrap(backend, file, *id).await?;
         }
-        Ok(self.data_keys().len())
+        Ok(keys.len())
     }
 
-    /// Deletes the copies under older master keys.
-    pub(crate) async fn retire(&self, backend: &Backend, file: &KeyFile) -> Result<(), StoreError> {
-        self.verify(backend, file).await?;
-        let kept = self.data_keys();
-        for old in self.0.keys().filter(|wrapped| kept[&wrapped.data_key] != **wrapped) {
-            backend.delete(&old.object()).await?;
+    /// Adds the data keys that the file unwraps to the spare keys, in place of their copies under older master keys.
+    pub(crate) async fn save(&self, backend: &Backend, file: &KeyFile, spare: &Backend) -> Result<(), StoreError> {
+        let (spares, unlocked) = (Self::list(spare).await?, self.unlocked(file));
+        let saved = spares.unlocked(file);
+        for (id, (wrapped, master)) in &unlocked {
+            if saved.get(id).is_none_or(|(saved, _)| saved.master < wrapped.master) {
+                WrappedKey::write(spare, wrapped.generation, &wrapped.read(backend, master).await?, master).await?;
+            }
+        }
+        for old in &spares.0 {
+            if unlocked.get(&old.data_key).is_some_and(|(new, _)| old.master < new.master) {
+                spare.delete(&old.object()).await?;
+            }
         }
         Ok(())
+    }
+
+    /// See [`Store::undo_rotation`](crate::Store::undo_rotation). Each step leaves a state from which it can be repeated.
+    pub(crate) async fn undo(
+        &self,
+        backend: &Backend,
+        file: &KeyFile,
+        spare: &Backend,
+        accepts_loss: bool,
+    ) -> Result<usize, StoreError> {
+        let saved = Self::list(spare).await?.unlocked(file);
+        let (found, lost): (BTreeSet<_>, _) = self.locked_keys(file).into_iter().partition(|id| saved.contains_key(id));
+        let (url, node) = (&backend.url, &spare.url);
+        if lost.len() == self.data_keys().len() {
+            return Err(StoreError::key(format!(
+                "{node} has no key of {url} that the key file opens: check the store, and use the data directory and the key file of a \
+                 node that used it before the rotation"
+            )));
+        }
+        // A rotation adds one data key.
+        if lost.len() > 1 && !accepts_loss {
+            return Err(StoreError::key(format!(
+                "{node} lacks {0} data keys of {url}: use the data directory of another node. If all of the last {0} rotations were \
+                 wrong, pass --accept-data-loss",
+                lost.len()
+            )));
+        }
+        for (wrapped, master) in found.iter().map(|id| saved[id]) {
+            WrappedKey::write(backend, wrapped.generation, &wrapped.read(spare, master).await?, master).await?;
+        }
+        let restored = Self::list(backend).await?;
+        for foreign in self.in_use().filter(|wrapped| file.find(wrapped.master.id).is_none()) {
+            if lost.contains(&foreign.data_key) {
+                let mut body = backend.read(&foreign.object(), None).await?.body;
+                backend
+                    .write(&WrappedKey { is_undone: true, ..*foreign }.object(), body.take(body.len()), true)
+                    .await?;
+            } else {
+                restored.unwrap(backend, file, foreign.data_key).await?;
+            }
+            backend.delete(&foreign.object()).await?;
+        }
+        Ok(found.len())
     }
 }

@@ -43,35 +43,35 @@ async fn a_master_key_that_the_tier_or_a_copy_of_a_store_still_needs_is_not_drop
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_an_owner_with_the_new_key_or_a_command_makes_a_rotation_final() {
-    let (source, key) = encrypted().await;
-    let (backups, staging) = (url(&source.path("backups")), source.path("staging.key").display().to_string());
-    let ring = || files(&source.path("backups/keyring"), "");
-    let rotate = async |key: &str, hours_ago: u64| {
-        source.world.run(&["key", "add", key]).await;
-        source.world.run(&["key", "rotate", "--key-file", key, "--store", &backups]).await;
-        let time =
-            std::time::UNIX_EPOCH + Duration::from_nanos(now().cast_unsigned()) - Duration::from_hours(hours_ago);
-        ring().iter().for_each(|wrapped| fs::File::open(wrapped).and_then(|file| file.set_modified(time)).unwrap());
-    };
-    let before = ring();
+async fn a_rotation_with_the_wrong_key_file_stops_no_query_and_can_be_undone() {
+    let (mut source, key) = encrypted().await;
+    let ([backups, tier, copy], staging) = (
+        ["backups", "tier", "copy"].map(|name| url(&source.path(name))),
+        source.path("staging.key").display().to_string(),
+    );
+    source.restart(|_, settings| settings.replace("after = \"1d\"", "after = '1s'")).await;
+    source.wait_for_local_segments(|names| names.is_empty()).await;
     fs::copy(&key, &staging).unwrap();
-    rotate(&staging, 25).await;
-    assert!(source.refused_backup().await.contains("lacks master key 2"));
-    ring().iter().filter(|wrapped| !before.contains(wrapped)).for_each(|wrapped| fs::remove_file(wrapped).unwrap());
-    source.world.run(&["backup", "verify", &backups, "--key-file", &key]).await;
+    source.world.run(&["key", "add", &staging]).await;
+    source.world.run(&["key", "rotate", "--key-file", &staging, "--store", &backups, "--store", &tier]).await;
+    let verify = ["backup", "verify", &backups, "--key-file", &key];
+    assert!(source.world.run_failing(&verify).await.contains("lacks master key 2"));
+    source.restart(|_, settings| settings).await;
+    assert_eq!(records_of(&source.world, "api").await.len(), 4 * EACH);
+    assert!(source.refused_backup().await.contains("millpond key undo"));
 
-    for (hours_ago, objects) in [(25, 2), (23, 5)] {
-        rotate(&key, hours_ago).await;
-        source.back_up(1, "backups").await;
-        assert_eq!(ring().len(), objects);
-    }
+    let data = source.world.cluster.nodes[0].data.display().to_string();
+    source
+        .world
+        .run(&["key", "undo", "--key-file", &key, "--data", &data, "--store", &backups, "--store", &tier])
+        .await;
+    source.world.run(&verify).await;
+    source.back_up(1, "backups").await;
+    source.world.run(&["key", "add", &key]).await;
+    source.world.run(&["key", "rotate", "--key-file", &key, "--store", &backups]).await;
+
     copy_dir(&source.path("backups"), &source.path("copy"));
-    let (copy, retire) =
-        (url(&source.path("copy")), ["key", "retire", "--yes", "--key-file", &key, "--store", &backups]);
-    source.world.run(&retire).await;
-    assert_eq!(ring().len(), 3);
-    source.assert_refused(&["move", &backups, &copy], "`keyring`").await;
+    let ring = || files(&source.path("backups/keyring"), "");
     fs::write(source.path("copy/keyring").join(ring().iter().min().unwrap().file_name().unwrap()), "").unwrap();
     for (key, store) in [(&key, &copy), (&staging, &backups)] {
         let status = run_failing(&["key", "status", "--key-file", key, "--store", store], &[]).await;
@@ -80,9 +80,7 @@ async fn only_an_owner_with_the_new_key_or_a_command_makes_a_rotation_final() {
     copy_dir(&source.path("backups"), &source.path("partial"));
     fs::remove_file(files(&source.path("partial/keyring"), "").iter().min().unwrap()).unwrap();
     source.assert_refused(&["move", &backups, &url(&source.path("partial"))], "keyring").await;
-    source.world.run(&["key", "add", &key]).await;
-    assert!(source.world.run_failing(&retire).await.contains("`millpond key rotate` first"));
-    source.world.run(&["backup", "verify", &backups, "--key-file", &key]).await;
+    source.world.run(&verify).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

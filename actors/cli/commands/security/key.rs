@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_core::config::BackupStoreUrl;
 use millpond_store::{KeyFile, MasterKeyName, Store, StoreOptions};
@@ -49,13 +49,20 @@ pub(crate) enum Command {
         #[command(flatten)]
         stores: StoresArgs,
     },
-    /// Make the master keys that a rotation has replaced useless at once, as after a leak
+    /// Undo a rotation whose key file no node has, with the spare keys in a node's data directory
     ///
-    /// This cannot be undone: a cluster that lacks the newest key can then read nothing in these stores.
-    Retire {
-        /// Key file with the newest master key; every cluster that uses the stores must already have it
+    /// If that key file still exists, copy it to every node instead. Without it, what another cluster has written to these stores since
+    /// the rotation counts as damaged. The nodes may keep running.
+    Undo {
+        /// Key file of the nodes
         #[arg(long, value_name = "FILE")]
         key_file: PathBuf,
+        /// Data directory of a node that has used the stores
+        #[arg(long, value_name = "DIR")]
+        data: PathBuf,
+        /// Undo several rotations, although another node may have written with one of their keys
+        #[arg(long)]
+        accept_data_loss: bool,
         #[command(flatten)]
         stores: StoresArgs,
         /// Do not ask for confirmation
@@ -94,24 +101,16 @@ pub(crate) async fn run(command: Command) -> Result<ExitCode> {
         }
         Command::Rotate { key_file, stores } => {
             for url in stores.urls {
-                let store = open(&url, &key_file)?;
-                let rotation = store.rotate().await?;
+                let rotation = open(&url, &key_file)?.rotate().await?;
                 say!("{url}: master key {} now wraps {}", rotation.master, data_keys(rotation.data_keys))?;
-                note_unretired(&url, &store).await?;
             }
         }
-        Command::Retire { key_file, stores, yes } => {
-            confirm(yes, "A cluster that lacks the newest master key will be unable to read these stores.")?;
+        Command::Undo { key_file, data, accept_data_loss, stores, yes } => {
+            confirm(yes, "What was written to these stores since the rotation will count as damaged.")?;
+            let options = StoreOptions { key_file: Some(key_file), data_dir: Some(data), ..StoreOptions::default() };
             for url in stores.urls {
-                let store = open(&url, &key_file)?;
-                let (used, newest) = (store.check_keys().await?, KeyFile::read(&key_file)?.names().next());
-                ensure!(!used.is_empty(), "{url} has no key ring; check the URL and its mount");
-                ensure!(
-                    used == newest.as_slice(),
-                    "{url} still needs an older master key; run `millpond key rotate` first"
-                );
-                store.retire_keys().await?;
-                say!("{url}: replaced master keys no longer open it")?;
+                let restored = Store::open(url.as_str(), options.clone())?.undo_rotation(accept_data_loss).await?;
+                say!("{url}: put back {}; the key file opens the store", data_keys(restored))?;
             }
         }
         Command::Status { key_file, stores } => return status(key_file.as_deref(), &stores.urls).await,
@@ -123,24 +122,11 @@ fn open(url: &BackupStoreUrl, key_file: &Path) -> Result<Store> {
     Ok(Store::open(url.as_str(), StoreOptions { key_file: Some(key_file.to_owned()), ..StoreOptions::default() })?)
 }
 
-async fn note_unretired(url: &BackupStoreUrl, store: &Store) -> Result<()> {
-    if store.unretired_since().await?.is_some() {
-        eprintln!(
-            "note: replaced master keys still open the older objects in {url}. Its cluster ends that at its first write a day after the \
-             rotation. After a leak, or unless exactly one upgraded cluster has used the store, run `millpond key retire` once every \
-             such cluster has the new key"
-        );
-    }
-    Ok(())
-}
-
 async fn status(key_file: Option<&Path>, urls: &[BackupStoreUrl]) -> Result<ExitCode> {
     let held: Option<Vec<MasterKeyName>> = key_file.map(KeyFile::read).transpose()?.map(|file| file.names().collect());
     let (mut needed, mut is_complete, mut is_known) = (Vec::new(), true, true);
     for url in urls {
-        let store = Store::open(url.as_str(), StoreOptions::default())?;
-        let keys = store.master_keys().await?;
-        note_unretired(url, &store).await?;
+        let keys = Store::open(url.as_str(), StoreOptions::default())?.master_keys().await?;
         if keys.is_empty() {
             say!("{url}: not encrypted")?;
             eprintln!(

@@ -4,7 +4,6 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
@@ -55,19 +54,9 @@ pub trait ObjectStore: Send + Sync + fmt::Debug {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    /// See [`Store::unretired_since`].
-    fn unretired_since(&self) -> StoreFuture<Option<SystemTime>> {
-        Box::pin(async { Ok(None) })
-    }
-
     /// See [`Store::verify_keys`].
     fn verify_keys(&self) -> StoreFuture<usize> {
         Box::pin(async { Ok(0) })
-    }
-
-    /// See [`Store::retire_keys`].
-    fn retire_keys(&self) -> StoreFuture<()> {
-        Box::pin(async { Ok(()) })
     }
 }
 
@@ -116,19 +105,9 @@ impl ObjectStore for Store {
         Box::pin(async move { Store::check_keys(&store).await })
     }
 
-    fn unretired_since(&self) -> StoreFuture<Option<SystemTime>> {
-        let store = self.clone();
-        Box::pin(async move { Store::unretired_since(&store).await })
-    }
-
     fn verify_keys(&self) -> StoreFuture<usize> {
         let store = self.clone();
         Box::pin(async move { Store::verify_keys(&store).await })
-    }
-
-    fn retire_keys(&self) -> StoreFuture<()> {
-        let store = self.clone();
-        Box::pin(async move { Store::retire_keys(&store).await })
     }
 }
 

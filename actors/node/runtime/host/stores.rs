@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
-use std::time::SystemTime;
 
 use bytes::Bytes;
 use millpond_store::{MasterKeyName, Profile, Store, StoreOptions};
@@ -18,7 +17,7 @@ const THREADS: usize = 2;
 /// Opens buckets and directories. The threads start with the first one.
 #[derive(Debug, Default)]
 pub struct SystemStores {
-    key_file: Option<PathBuf>,
+    options: StoreOptions,
     threads: Arc<StoreThreads>,
 }
 
@@ -61,14 +60,15 @@ impl StoreThreads {
 }
 
 impl SystemStores {
-    pub fn new(key_file: Option<PathBuf>) -> Self {
-        Self { key_file, threads: Arc::default() }
+    pub fn new(key_file: Option<PathBuf>, data_dir: PathBuf) -> Self {
+        let options = StoreOptions { key_file, data_dir: Some(data_dir), ..StoreOptions::default() };
+        Self { options, threads: Arc::default() }
     }
 }
 
 impl ObjectStores for SystemStores {
     fn open(&self, url: String, is_new: bool) -> StoreFuture<Arc<dyn ObjectStore>> {
-        let options = StoreOptions { key_file: self.key_file.clone(), create_dir: is_new, profile: Profile::Tier };
+        let options = StoreOptions { create_dir: is_new, profile: Profile::Tier, ..self.options.clone() };
         let threads = Arc::clone(&self.threads);
         self.threads.run(async move {
             // A network file system may block for long.
@@ -125,15 +125,7 @@ impl ObjectStore for SystemStore {
         self.threads.run(ObjectStore::check_keys(&self.store))
     }
 
-    fn unretired_since(&self) -> StoreFuture<Option<SystemTime>> {
-        self.threads.run(ObjectStore::unretired_since(&self.store))
-    }
-
     fn verify_keys(&self) -> StoreFuture<usize> {
         self.threads.run(ObjectStore::verify_keys(&self.store))
-    }
-
-    fn retire_keys(&self) -> StoreFuture<()> {
-        self.threads.run(ObjectStore::retire_keys(&self.store))
     }
 }

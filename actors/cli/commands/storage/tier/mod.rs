@@ -20,7 +20,7 @@ use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::storage::tier::TieredBundle;
 use millpond_core::time::to_rfc3339;
-use millpond_store::{Profile, Store, StoreErrorKind, StoreOptions};
+use millpond_store::{Store, StoreErrorKind, StoreOptions};
 
 use self::bundle::{Findings, Stores};
 use super::LISTING_TIMEOUT;
@@ -169,9 +169,7 @@ async fn is_marked_without_key(store: &Store) -> Result<bool> {
 async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
     let cluster = ClusterId(u128::from_str_radix(&report.cluster, 16).context("unexpected response")?);
     let used = report.url.as_deref().context("the cluster has no tier")?;
-    let open = |key_file| {
-        Store::open(args.url.as_str(), StoreOptions { key_file, create_dir: false, profile: Profile::Backup })
-    };
+    let open = |key_file| Store::open(args.url.as_str(), StoreOptions { key_file, ..StoreOptions::default() });
     let mut tier = open(args.key_file.clone())?;
     // A shared directory may have another path on this host, but a mistyped URL or a mount point must not get a copy of the whole tier.
     let is_tier = used == args.url.as_str() || !tier.list(&report.cluster).await?.is_empty();
