@@ -24,6 +24,7 @@ use crate::encryption::cipher::{Damage, MAGIC};
 use crate::error::{StoreError, StoreErrorKind};
 use crate::http::transfer_time;
 use crate::location::Location;
+use crate::mounts::check_mounted;
 use crate::options::{Profile, StoreOptions};
 use crate::{failure, limits};
 
@@ -65,6 +66,8 @@ pub(crate) struct Backend {
     pub(crate) url: String,
     pub(crate) location: Location,
     profile: Profile,
+    /// Whether the store may have been unused when it was opened. Its first write can come days later.
+    may_be_new: bool,
     requests: Arc<AtomicU64>,
     /// The device and inode of a backup store's directory at its first use. Such a store is opened for one task.
     root: OnceLock<(u64, u64)>,
@@ -76,7 +79,14 @@ impl Backend {
         let location = Location::open(url, options, variables, requests.clone()).map_err(|error| {
             StoreError::new(StoreErrorKind::Unavailable, format!("cannot open {url}: {}", failure::describe(&*error)))
         })?;
-        Ok(Self { url: url.to_owned(), location, profile: options.profile, requests, root: OnceLock::new() })
+        Ok(Self {
+            url: url.to_owned(),
+            location,
+            profile: options.profile,
+            may_be_new: options.create_dir,
+            requests,
+            root: OnceLock::new(),
+        })
     }
 
     pub(crate) fn requests(&self) -> u64 {
@@ -242,7 +252,10 @@ impl Backend {
     /// root on the local disk.
     async fn require_directory(&self, action: &str, name: &str) -> Result<(), StoreError> {
         let Some(root) = self.location.directory.clone() else { return Ok(()) };
-        let found = self.file_deadline(name, 0, blocking(move || std::fs::metadata(root))).await?;
+        let may_be_new = self.may_be_new;
+        let look = move || if may_be_new { check_mounted(&root) } else { Ok(()) }.map(|()| std::fs::metadata(root));
+        let found =
+            self.file_deadline(name, 0, blocking(look)).await?.map_err(|why| self.unavailable(action, name, &why))?;
         let is_same = |found| self.profile == Profile::Tier || *self.root.get_or_init(|| found) == found;
         let why = match found {
             Ok(metadata) if !metadata.is_dir() => "it is not a directory".to_owned(),

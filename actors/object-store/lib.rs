@@ -12,6 +12,7 @@ mod header_cache;
 mod http;
 mod limits;
 mod location;
+mod mounts;
 mod options;
 mod read;
 mod store;

@@ -16,6 +16,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 
 use crate::http::{CountingConnector, retry_config};
+use crate::mounts::check_mounted;
 use crate::options::{Profile, StoreOptions};
 
 const EXPECTED: &str = "expected file:///DIRECTORY, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
@@ -132,6 +133,7 @@ impl Location {
             return Err(EXPECTED.into());
         }
         if options.create_dir {
+            check_mounted(&root)?;
             std::fs::create_dir_all(&root)?;
         }
         if options.profile == Profile::Backup && !root.is_dir() {

@@ -1,0 +1,88 @@
+//! Recognizes an unmounted share by the system's mount tables. Before a store's first use, it has no marker that would show that.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Fails if `root` is empty or missing, and is at or below a configured mount point on which nothing is mounted.
+pub(crate) fn check_mounted(root: &Path) -> Result<(), String> {
+    if fs::read_dir(root).is_ok_and(|mut entries| entries.next().is_some()) {
+        return Ok(());
+    }
+    let Ok(mounted) = fs::read_to_string("/proc/self/mounts") else { return Ok(()) };
+    let Some((point, file)) = unmounted(root, Path::new("/etc"), &mounted) else { return Ok(()) };
+    Err(format!(
+        "{} is a mount point in {}, and nothing is mounted there. Mount it; to use the local disk instead, create any file in {}",
+        point.display(),
+        file.display(),
+        root.display()
+    ))
+}
+
+/// Returns such a mount point, and the file below `etc` that names it.
+fn unmounted(root: &Path, etc: &Path, mounted: &str) -> Option<(PathBuf, PathBuf)> {
+    let resolve = |path: &Path| {
+        path.ancestors().find_map(|dir| Some(dir.canonicalize().ok()?.join(path.strip_prefix(dir).ok()?)))
+    };
+    let real_root = resolve(root)?;
+    let innermost =
+        mount_points(mounted).filter(|point| real_root.starts_with(point)).max().unwrap_or_else(|| "/".into());
+    // Other mount points are not resolved, because their servers may be down.
+    let is_unmounted = |point: &PathBuf| {
+        (root.starts_with(point) || real_root.starts_with(point))
+            && resolve(point).is_some_and(|real| real_root.starts_with(&real) && !innermost.starts_with(&real))
+    };
+    let fstab = etc.join("fstab");
+    if let Some(point) = mount_points(&fs::read_to_string(&fstab).unwrap_or_default()).find(is_unmounted) {
+        return Some((point, fstab));
+    }
+    let units = fs::read_dir(etc.join("systemd/system")).ok()?.flatten().map(|entry| entry.path());
+    units.filter(|unit| unit.extension().is_some_and(|it| it == "mount")).find_map(|unit| {
+        let text = fs::read_to_string(&unit).ok()?;
+        let point = text
+            .lines()
+            .filter_map(|line| line.split_once('='))
+            .find(|(key, _)| key.trim() == "Where")?
+            .1
+            .trim()
+            .into();
+        is_unmounted(&point).then_some((point, unit))
+    })
+}
+
+/// Returns the second column of a table in the format of fstab(5).
+fn mount_points(table: &str) -> impl Iterator<Item = PathBuf> {
+    let lines = table.lines().filter(|line| !line.trim_start().starts_with('#'));
+    lines.filter_map(|line| line.split_ascii_whitespace().nth(1)).map(|point| point.replace(r"\040", " ").into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_directory_below_a_configured_mount_point_without_a_mount_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let etc = dir.path().canonicalize().unwrap();
+        let at = etc.display();
+        for made in ["systemd/system", "my share"] {
+            fs::create_dir_all(etc.join(made)).unwrap();
+        }
+        std::os::unix::fs::symlink(etc.join("my share"), etc.join("link")).unwrap();
+        let share = format!("nas:/logs\t{at}/my\\040share/ nfs nofail 0 0\n");
+        fs::write(etc.join("fstab"), format!("/dev/a / ext4\n #nas:/old {at}/old nfs\n/dev/b none swap\n\n{share}"))
+            .unwrap();
+        fs::write(etc.join("systemd/system/unit.mount"), format!("[Mount]\nWhere = {at}/unit\n")).unwrap();
+        for (root, mounted, expected) in [
+            ("my share", "", Some("my share")),
+            ("link/tier", "", Some("my share")),
+            ("unit/tier", &share, Some("unit")),
+            ("link/tier", &share, None),
+            ("unit/tier", &format!("/dev/c {at}/unit/tier ext4"), None),
+            ("unit2", "", None),
+            ("old", "", None),
+        ] {
+            let found = unmounted(&etc.join(root), &etc, mounted).map(|(point, _)| point);
+            assert_eq!(found, expected.map(|point| etc.join(point)), "{root}");
+        }
+    }
+}
