@@ -137,6 +137,15 @@ pub struct BackupHistory {
     pub waiting_retention: Option<BackupRetention>,
 }
 
+impl BackupHistory {
+    /// Returns true if `url` is a directory that the cluster had used as its tier.
+    #[must_use]
+    pub fn used_share(&self, url: &str) -> bool {
+        url.starts_with("file:")
+            && self.used_tier.as_ref().is_some_and(|used| std::path::Path::new(used) == std::path::Path::new(url))
+    }
+}
+
 /// A cluster's retention settings, in the syntax of the cluster file. The default keeps records forever.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRetention {

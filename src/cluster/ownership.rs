@@ -69,6 +69,10 @@ pub enum NotOwned {
         "it lacks what this cluster stored there, so it may be the wrong one. Mount the right one. If this is the right one"
     )]
     Unmarked,
+    #[error(
+        "it lacks what the backup's cluster stored there, so it may be an empty mount point. Mount the share. If the old tier is lost"
+    )]
+    LacksOrigin,
     #[error("it is an older copy of the store. Mount the current one. If that is lost")]
     Outdated,
     #[error("it belongs to the cluster `{0}`, whose data directories these are. If that cluster was only renamed")]

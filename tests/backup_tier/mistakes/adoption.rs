@@ -101,7 +101,7 @@ async fn a_restore_from_an_older_copy_of_the_store_learns_of_later_deletes_from_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_needs_the_old_tier_mounted_and_applies_the_open_requests_of_a_successor_from_there() {
+async fn a_restored_cluster_waits_for_the_old_tier_to_be_mounted_and_passes_its_open_requests_on_there() {
     let mut source = Source::start(1, "1h").await;
     let (original, _) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
     copy_dir(&source.path("backups"), &source.path("offsite"));
@@ -110,11 +110,11 @@ async fn a_restore_needs_the_old_tier_mounted_and_applies_the_open_requests_of_a
     fs::rename(source.path("tier"), source.path("share"))
         .and_then(|()| fs::create_dir_all(source.path("tier")))
         .unwrap();
-    let restore = ["restore", "--from", &current, "--to", &node];
-    assert!(run_failing(&restore, &[]).await.contains("--empty-tier"));
-    fs::rename(source.path("share"), source.path("tier")).unwrap();
     source.restart(|_, settings| settings.replace("after = \"1d\"", "after = '1s'")).await;
-    run_ok(&restore, &[]).await;
+    run_ok(&["restore", "--from", &current, "--to", &node], &[]).await;
+    source.wait_for_status("lacks what the backup's cluster stored there").await;
+    assert!(files(&source.path("tier"), "").is_empty());
+    fs::rename(source.path("share"), source.path("tier")).unwrap();
     let request = source.delete_marked().await;
     source.wait_for_description(&request, true).await;
 
@@ -126,7 +126,7 @@ async fn a_restore_needs_the_old_tier_mounted_and_applies_the_open_requests_of_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_goes_on_without_reading_the_old_tier_only_with_consent() {
+async fn a_restore_says_so_if_it_cannot_read_the_old_tier() {
     let mut source = Source::start(1, "1h").await;
     source.back_up(1, "backups").await;
     source.restart(lose).await;
@@ -134,10 +134,12 @@ async fn a_restore_goes_on_without_reading_the_old_tier_only_with_consent() {
     fs::create_dir(source.path("tier/keyring")).unwrap();
     fs::write(source.path(&format!("tier/keyring/1-{0:016x}-1-{0:016x}", 1)), "").unwrap();
     source.restart(|_, settings| settings).await;
-    let restore =
-        ["restore", "--from", &url(&source.path("backups")), "--to", &source.world.url(1), "--accept-missing-deletes"];
-    assert!(run_failing(&restore[..5], &[]).await.contains("cannot read all of its tier"));
-    run_ok(&restore, &[]).await;
+    let restore = ["restore", "--from", &url(&source.path("backups")), "--to", &source.world.url(1)];
+    let output = source.world.command(&restore).await;
+    assert!(
+        output.status.success() && String::from_utf8_lossy(&output.stderr).contains("cannot read all of its tier"),
+        "{output:?}"
+    );
     assert_eq!(records_of(&source.world, "api").await.len(), 4 * EACH);
 }
 

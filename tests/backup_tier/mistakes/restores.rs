@@ -418,14 +418,16 @@ async fn a_delete_names_the_tier_of_an_abandoned_restore_of_the_same_backup() {
         let mut source = Source::start(1, "1h").await;
         let ((id, _), node) = (source.back_up(1, "backups").await, source.world.url(1));
         let [store, tier, other] = ["backups", "tier", "other"].map(|name| url(&source.path(name)));
-        let (restore, used) = (
-            ["restore", "--from", &store, "--backup", &id, "--to", &node, "--empty-tier"],
-            if is_elsewhere { &other } else { &tier },
-        );
+        let (restore, used) =
+            (["restore", "--from", &store, "--backup", &id, "--to", &node], if is_elsewhere { &other } else { &tier });
         source.world.cluster.node(1).kill().unwrap();
         fs::remove_dir_all(source.path("tier")).unwrap();
         source.restart(|data, settings| lose(data, settings).replace(&tier, used).replace("\"1d\"", "\"1s\"")).await;
         run_ok(&restore, &[]).await;
+        if !is_elsewhere {
+            source.wait_for_status("lacks what the backup's cluster stored there").await;
+            source.world.run(&["store", "adopt", &tier, "--node", &node]).await;
+        }
         source.wait_until_attachable("80 records").await;
         let report: serde_json::Value =
             serde_json::from_slice(&source.world.get(1, "/api/v1/shards/0/tier").await.body).unwrap();

@@ -1,6 +1,7 @@
 //! The checks that precede every change to the tier.
 
 use futures_util::future::join;
+use millpond_core::backup::RestoreProgress;
 use millpond_core::cluster::NotOwned;
 use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
@@ -11,7 +12,7 @@ use super::sweep::tier_of;
 use crate::backup::rollback::check_new_key_ring;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
-use crate::stores::ownership::{Ownership, OwnershipError, TierUse, check_adopted};
+use crate::stores::ownership::{Ownership, OwnershipError, TierUse, check_adopted, marked_tiers};
 
 /// How many of each shard's bundles are looked for in a store without markers.
 const BUNDLES_EXPECTED: usize = 3;
@@ -50,6 +51,9 @@ impl StorageHandle {
         let attempt = async {
             if ownership.is_unclaimed() && self.has_lost_every_object().await? {
                 return Err(ownership.refusal(NotOwned::Unmarked));
+            }
+            if ownership.is_unclaimed() && self.lacks_restored_tier().await? {
+                return Err(ownership.refusal(NotOwned::LacksOrigin));
             }
             let claims = tier.recorded_url().is_some() && (usage == TierUse::Change || ownership.lacks_marker());
             let store = tier.store().await?;
@@ -90,6 +94,20 @@ impl StorageHandle {
             | OwnershipError::Unconfirmed { .. }
             | OwnershipError::Undecodable(_) => JobError::failed(error),
         })
+    }
+
+    /// Recognizes an empty mount point in place of the tier that a restored backup's cluster has used.
+    async fn lacks_restored_tier(&self) -> Result<bool, OwnershipError> {
+        let (tier, cluster) = (&self.context.tier, self.context.state.cluster().current());
+        let url = tier.url().unwrap_or_default();
+        for restore in cluster.catalogue().all::<RestoreProgress>()? {
+            let history = restore.value.origin.and_then(|origin| origin.history).unwrap_or_default();
+            if history.used_share(&url) {
+                let marked = marked_tiers(&*tier.store().await?).await?;
+                return Ok(!marked.iter().any(|id| history.tiers.iter().any(|old| old.ends_with(&id.to_string()))));
+            }
+        }
+        Ok(false)
     }
 
     pub(crate) fn shard_dirs(&self, directory: ClusterId) -> Vec<String> {

@@ -1,7 +1,6 @@
 //! The delete requests that a restore applies. The original cluster may add and cancel them while the restore runs or is interrupted.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
@@ -84,20 +83,25 @@ impl<'a> Requests<'a> {
         Ok(Self { manifest, source, relatives, saved_by_target, target: listed, tier })
     }
 
-    /// Fails if the target would take an empty mount point for the old tier. Says so if the store may be an older copy unnoticed.
-    pub(super) fn check_tier(&self, url: &BackupStoreUrl, may_be_empty: bool) -> Result<()> {
+    /// Says so if the target's tier may be an empty mount point, or if the store may be an older copy unnoticed.
+    pub(super) fn warn_of_tier(&self, url: &BackupStoreUrl) {
         let history = self.manifest.history.as_ref();
         let used_tier = history.and_then(|history| history.used_tier.as_ref());
-        if let Some(unused) = self.tier.unused_url.as_ref().filter(|url| !may_be_empty && url.starts_with("file:")) {
-            ensure!(
-                used_tier.is_none_or(|old| Path::new(old) != Path::new(unused)),
-                "the tier {} lacks what the backup's cluster stored there. Mount it, and move any files in the mount point there. \
-                 If it is lost, pass --empty-tier",
-                escaped(unused)
-            );
+        if let Some(unused) = self.tier.unused_url.as_ref().filter(|url| url.starts_with("file:")) {
+            let (is_held, unused) = (history.is_some_and(|history| history.used_share(unused)), escaped(unused));
             eprintln!(
-                "warning: the tier {} has nothing of the backup's cluster; if it is a share, check that it is mounted",
-                escaped(unused)
+                "warning: the tier {unused} has nothing of the backup's cluster; if it is a share, check that it is mounted"
+            );
+            if is_held {
+                eprintln!(
+                    "note: the first upload waits for that; if the old tier is lost, run `millpond store adopt {unused}`"
+                );
+            }
+        }
+        if self.tier.is_partial {
+            eprintln!(
+                "warning: the cluster cannot read all of its tier in time, which may have delete requests that the store has missed. \
+                 Once it can, run this command again, which names them"
             );
         }
         let why = if history.is_some_and(|history| !history.backup_stores.iter().any(|store| url.is(store))) {
@@ -105,21 +109,14 @@ impl<'a> Requests<'a> {
         } else if used_tier.is_some() && self.tier.deletes.is_none() {
             "the old tier was not read"
         } else {
-            return Ok(());
+            return;
         };
         eprintln!("note: {why}; if this is a copy of the backup store, repeat the deletes since it was copied");
-        Ok(())
     }
 
     /// Fails if the store lacks a request that the cluster's newest backup names as finished, or that the tier names,
     /// unless that is accepted.
     pub(super) async fn check_complete(&self, store: &BackupStore, is_accepted: bool) -> Result<()> {
-        if self.tier.is_partial {
-            let why = "the cluster cannot read all of its tier in time, which may have delete requests that the store has missed";
-            let is_used = self.manifest.history.as_ref().is_some_and(|history| history.used_tier.is_some());
-            ensure!(is_accepted || !is_used, "{why}. Try again, or pass --accept-missing-deletes");
-            eprintln!("warning: {why}");
-        }
         let (saved, manifest) = (self.ids(), self.manifest);
         let inherited = manifest.history.as_ref().map_or(&[][..], |history| &history.inherited_deletes);
         let is_missing = |id: &String| !saved.contains(id) && !inherited.contains(id);
