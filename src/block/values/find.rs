@@ -200,18 +200,20 @@ fn find_numbers(
     let Some(len) = fits.digits().number else { return };
     let written = |number: u64| digits.max(number.checked_ilog10().unwrap_or(0) as usize + 1);
     let power = || u32::try_from(len).ok().and_then(|len| 10_u64.checked_pow(len));
+    if let ValueSearchHint::EndsWith(text) = fits
+        && let (Some(number), Some(power)) = (number(text), power())
+    {
+        let ends = |at: &usize| {
+            let value = least.wrapping_add(numbers.get(*at));
+            value % power == number && written(value) >= len
+        };
+        return (0..numbers.len()).filter(ends).for_each(|at| visit(at, MatchVerdict::Yes));
+    }
     match fits {
         ValueSearchHint::Equals(text) => {
             if let Some(number) = number(text).filter(|number| written(*number) == len && *number >= least) {
                 numbers.positions_of(number - least, |at| visit(at, MatchVerdict::Yes));
             }
-        }
-        ValueSearchHint::EndsWith(text) if let (Some(number), Some(power)) = (number(text), power()) => {
-            let ends = |at: &usize| {
-                let value = least.wrapping_add(numbers.get(*at));
-                value % power == number && written(value) >= len
-            };
-            (0..numbers.len()).filter(ends).for_each(|at| visit(at, MatchVerdict::Yes));
         }
         ValueSearchHint::EndsWith(_) | ValueSearchHint::Contains(_) => {
             if written(least.saturating_add(numbers.upper_bound())) < len {

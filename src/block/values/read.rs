@@ -268,34 +268,37 @@ impl VariableValues<'_> {
     ) -> Result<(), BlockError> {
         match self {
             Self::Constant(_, count) => out.extend(std::iter::repeat_n(self.value(0, pool)?, *count)),
-            Self::Numbers(digits, least, numbers)
-                if let Some(bytes) = numbers.bytes().filter(|all| all.len() > 2 * 256) =>
-            {
-                let texts: [_; 256] =
-                    std::array::from_fn(|byte| PackedValue::of_number(least.wrapping_add(byte as u64), *digits, pool));
-                out.extend(bytes.iter().map(|byte| texts[usize::from(*byte)]));
-            }
-            Self::Numbers(digits, least, numbers) => numbers.each(
-                0..numbers.len(),
-                #[inline(always)]
-                |number| {
-                    out.push(PackedValue::of_number(least.wrapping_add(number), *digits, pool));
-                },
-            ),
+            Self::Numbers(digits, least, numbers) => match numbers.bytes().filter(|all| all.len() > 2 * 256) {
+                Some(bytes) => {
+                    let texts: [_; 256] = std::array::from_fn(|byte| {
+                        PackedValue::of_number(least.wrapping_add(byte as u64), *digits, pool)
+                    });
+                    out.extend(bytes.iter().map(|byte| texts[usize::from(*byte)]));
+                }
+                None => numbers.each(
+                    0..numbers.len(),
+                    #[inline(always)]
+                    |number| {
+                        out.push(PackedValue::of_number(least.wrapping_add(number), *digits, pool));
+                    },
+                ),
+            },
             Self::Deltas(digits, numbers) => {
                 out.extend(numbers.iter().map(|number| PackedValue::of_number(*number, *digits, pool)))
             }
             Self::Decimals(.., numbers) => self.decode_each(numbers.len(), pool, out)?,
             Self::Hex(digits, bytes) => self.decode_each(bytes.len() / digits.div_ceil(2), pool, out)?,
-            Self::Texts(first, count, texts) if let Some(all) = texts.stored.decoded_texts()? => {
-                let ends = all.ends.get(*first..first + count).ok_or_else(malformed)?;
-                let mut start = first.checked_sub(1).map_or(0, |before| all.ends[before]);
-                out.extend(ends.iter().map(|end| {
-                    let start = std::mem::replace(&mut start, *end);
-                    PackedValue::of_text(&all.bytes[start as usize..], (end - start) as usize, pool)
-                }));
-            }
-            Self::Texts(_, count, _) => self.decode_each(*count, pool, out)?,
+            Self::Texts(first, count, texts) => match texts.stored.decoded_texts()? {
+                Some(all) => {
+                    let ends = all.ends.get(*first..first + count).ok_or_else(malformed)?;
+                    let mut start = first.checked_sub(1).map_or(0, |before| all.ends[before]);
+                    out.extend(ends.iter().map(|end| {
+                        let start = std::mem::replace(&mut start, *end);
+                        PackedValue::of_text(&all.bytes[start as usize..], (end - start) as usize, pool)
+                    }));
+                }
+                None => self.decode_each(*count, pool, out)?,
+            },
             Self::SearchResults(_) => unreachable!("search results cannot be decoded"),
             Self::Dictionary(dictionary, count, index) => {
                 let mut distinct = Vec::with_capacity(*count);
