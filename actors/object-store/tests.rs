@@ -318,7 +318,7 @@ async fn spare_keys_outlast_a_rotation_with_the_wrong_file_and_undo_it() {
     KeyFile::add(&fixture.path("key")).unwrap();
     fixture.encrypted().rotate().await.unwrap();
     fixture.node("node").put("second", data(2)).await.unwrap();
-    assert_eq!(fs::read_dir(fixture.path("node/keyring")).unwrap().count(), 2);
+    assert_eq!(fs::read_dir(fixture.path("node/keyring")).unwrap().count(), 4);
 
     fs::copy(fixture.path("key"), fixture.path("wrong")).unwrap();
     KeyFile::add(&fixture.path("wrong")).unwrap();
@@ -339,8 +339,28 @@ async fn spare_keys_outlast_a_rotation_with_the_wrong_file_and_undo_it() {
     assert_eq!(fixture.encrypted().rotate().await.unwrap().data_keys, 3);
     assert_eq!(fixture.encrypted().get("second").await.unwrap(), data(2));
     assert_eq!(kind(fixture.encrypted().get("third").await), Corrupt);
+    assert_eq!(kind(wrong().verify_keys().await), Key);
     assert_eq!(wrong().rotate().await.unwrap().data_keys, 5);
     assert_eq!(wrong().get("third").await.unwrap(), data(3));
+}
+
+#[tokio::test]
+async fn spare_keys_follow_the_key_file_and_outlast_the_return_of_the_previous_one() {
+    let fixture = Fixture::new();
+    fixture.node("node").put("old", data(1)).await.unwrap();
+    fs::copy(fixture.path("key"), fixture.path("previous")).unwrap();
+    KeyFile::add(&fixture.path("key")).unwrap();
+    fixture.encrypted().rotate().await.unwrap();
+    fixture.node("node").put("new", data(2)).await.unwrap();
+    fs::copy(fixture.path("previous"), fixture.path("key")).unwrap();
+    assert_eq!(fixture.node("node").undo_rotation(false).await.unwrap(), 2);
+    assert_eq!(fixture.encrypted().get("new").await.unwrap(), data(2));
+
+    KeyFile::add(&fixture.path("key")).unwrap();
+    fixture.encrypted().rotate().await.unwrap();
+    fixture.keep_newest("key", "key");
+    fixture.node("node").check_keys().await.unwrap();
+    assert_eq!(kind(fixture.open_with(Some("previous"), Some(fixture.path("node"))).get("old").await), Key);
 }
 
 #[tokio::test]

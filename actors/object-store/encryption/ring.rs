@@ -220,23 +220,39 @@ impl Ring {
     /// Fails unless the file unwraps every data key, and returns their number.
     pub(crate) async fn verify(&self, backend: &Backend, file: &KeyFile) -> Result<usize, StoreError> {
         let keys = self.data_keys();
+        if let Some((undone, _)) = self.unlocked(file).values().find(|(it, _)| !keys.contains_key(&it.data_key)) {
+            return Err(StoreError::key(format!(
+                "{} may still need master key {}, which `millpond key undo` has given up: give every node this key file, and run \
+                 `millpond key rotate`",
+                backend.url, undone.master
+            )));
+        }
         for id in keys.keys() {
             self.unwrap(backend, file, *id).await?;
         }
         Ok(keys.len())
     }
 
-    /// Adds the data keys that the file unwraps to the spare keys, in place of their copies under older master keys.
+    /// Adds the data keys that the file unwraps to the spare keys. All of those are kept under the file's two newest master keys, so that
+    /// they outlast both the removal of the older one and the return of the previous file.
     pub(crate) async fn save(&self, backend: &Backend, file: &KeyFile, spare: &Backend) -> Result<(), StoreError> {
-        let (spares, unlocked) = (Self::list(spare).await?, self.unlocked(file));
-        let saved = spares.unlocked(file);
-        for (id, (wrapped, master)) in &unlocked {
-            if saved.get(id).is_none_or(|(saved, _)| saved.master < wrapped.master) {
-                WrappedKey::write(spare, wrapped.generation, &wrapped.read(backend, master).await?, master).await?;
+        let spares = Self::list(spare).await?;
+        let masters: Vec<_> = file.names().take(2).filter_map(|name| file.find(name.id)).collect();
+        let (own, mut others) = (self.unlocked(file), spares.unlocked(file));
+        others.retain(|id, _| !own.contains_key(id));
+        for (source, keys) in [(backend, &own), (spare, &others)] {
+            for (wrapped, opener) in keys.values() {
+                for master in &masters {
+                    if !spares.0.contains(&WrappedKey { master: master.name(), is_undone: false, ..*wrapped }) {
+                        WrappedKey::write(spare, wrapped.generation, &wrapped.read(source, opener).await?, master)
+                            .await?;
+                    }
+                }
             }
         }
         for old in &spares.0 {
-            if unlocked.get(&old.data_key).is_some_and(|(new, _)| old.master < new.master) {
+            let is_saved = own.contains_key(&old.data_key) || others.contains_key(&old.data_key);
+            if is_saved && masters.iter().all(|master| old.master < master.name()) {
                 spare.delete(&old.object()).await?;
             }
         }
