@@ -8,7 +8,7 @@ pub(crate) fn check_mounted(root: &Path) -> Result<(), String> {
     if fs::read_dir(root).is_ok_and(|mut entries| entries.next().is_some()) {
         return Ok(());
     }
-    let Ok(mounted) = fs::read_to_string("/proc/self/mounts") else { return Ok(()) };
+    let Ok(mounted) = fs::read_to_string("/proc/self/mountinfo") else { return Ok(()) };
     let Some((point, file)) = unmounted(root, Path::new("/etc"), &mounted) else { return Ok(()) };
     Err(format!(
         "{} is a mount point in {}, and nothing is mounted there. Mount it; to use the local disk instead, create any file in {}",
@@ -24,15 +24,18 @@ fn unmounted(root: &Path, etc: &Path, mounted: &str) -> Option<(PathBuf, PathBuf
         path.ancestors().find_map(|dir| Some(dir.canonicalize().ok()?.join(path.strip_prefix(dir).ok()?)))
     };
     let real_root = resolve(root)?;
-    let innermost =
-        mount_points(mounted).filter(|point| real_root.starts_with(point)).max().unwrap_or_else(|| "/".into());
+    let innermost = active_mounts(mounted)
+        .into_iter()
+        .filter(|point| real_root.starts_with(point))
+        .max()
+        .unwrap_or_else(|| "/".into());
     // Other mount points are not resolved, because their servers may be down.
     let is_unmounted = |point: &PathBuf| {
         (root.starts_with(point) || real_root.starts_with(point))
             && resolve(point).is_some_and(|real| real_root.starts_with(&real) && !innermost.starts_with(&real))
     };
     let fstab = etc.join("fstab");
-    if let Some(point) = mount_points(&fs::read_to_string(&fstab).unwrap_or_default()).find(is_unmounted) {
+    if let Some(point) = configured_mounts(&fs::read_to_string(&fstab).unwrap_or_default()).find(is_unmounted) {
         return Some((point, fstab));
     }
     let units = fs::read_dir(etc.join("systemd/system")).ok()?.flatten().map(|entry| entry.path());
@@ -49,10 +52,25 @@ fn unmounted(root: &Path, etc: &Path, mounted: &str) -> Option<(PathBuf, PathBuf
     })
 }
 
-/// Returns the second column of a table in the format of fstab(5).
-fn mount_points(table: &str) -> impl Iterator<Item = PathBuf> {
-    let lines = table.lines().filter(|line| !line.trim_start().starts_with('#'));
-    lines.filter_map(|line| line.split_ascii_whitespace().nth(1)).map(|point| point.replace(r"\040", " ").into())
+fn columns(line: &str) -> Vec<PathBuf> {
+    line.split_ascii_whitespace().map(|column| column.replace(r"\040", " ").into()).collect()
+}
+
+/// Returns the mount points in fstab(5), except directories that are bound to themselves.
+fn configured_mounts(fstab: &str) -> impl Iterator<Item = PathBuf> {
+    let rows = fstab.lines().filter(|line| !line.trim_start().starts_with('#')).map(columns);
+    rows.filter_map(|row| row.get(1).filter(|point| **point != row[0]).cloned())
+}
+
+/// Returns the mount points in `mountinfo`, except directories that are bound to themselves, as by systemd's `ReadWritePaths`.
+fn active_mounts(mountinfo: &str) -> Vec<PathBuf> {
+    let rows: Vec<_> = mountinfo.lines().map(columns).collect();
+    let mounts = || rows.iter().filter_map(|row| row.get(2..)?.first_chunk::<3>());
+    let is_real = |[device, root, point]: &&[PathBuf; 3]| {
+        let mut outer = mounts().filter(|[outer_device, _, outer]| outer_device == device && outer != point);
+        !outer.any(|[_, outer_root, outer]| point.strip_prefix(outer).is_ok_and(|rest| outer_root.join(rest) == *root))
+    };
+    mounts().filter(is_real).map(|[.., point]| point.clone()).collect()
 }
 
 #[cfg(test)]
@@ -72,12 +90,15 @@ mod tests {
         fs::write(etc.join("fstab"), format!("/dev/a / ext4\n #nas:/old {at}/old nfs\n/dev/b none swap\n\n{share}"))
             .unwrap();
         fs::write(etc.join("systemd/system/unit.mount"), format!("[Mount]\nWhere = {at}/unit\n")).unwrap();
+        let share = format!("2 1 0:40 / {at}/my\\040share rw - nfs nas:/logs rw");
         for (root, mounted, expected) in [
             ("my share", "", Some("my share")),
             ("link/tier", "", Some("my share")),
             ("unit/tier", &share, Some("unit")),
             ("link/tier", &share, None),
-            ("unit/tier", &format!("/dev/c {at}/unit/tier ext4"), None),
+            ("unit/tier", &format!("2 1 8:2 / {at}/unit/tier rw"), None),
+            ("unit/tier", &format!("1 0 8:1 / / ro\n2 1 8:1 {at}/unit {at}/unit rw"), Some("unit")),
+            ("unit/tier", &format!("1 0 8:1 / / ro\n2 1 8:1 /elsewhere {at}/unit rw"), None),
             ("unit2", "", None),
             ("old", "", None),
         ] {
