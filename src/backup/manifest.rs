@@ -118,7 +118,7 @@ pub struct BackupHistory {
     pub tiers: Vec<String>,
     /// The name of the directory that only this cluster writes to. The backup has all of its records up to the backup's own end.
     pub own_directory: Option<String>,
-    /// The URL of the tier, if the cluster had uploaded to it.
+    /// The URL of the tier, if the cluster had uploaded to it, or else that of the backup from which it was restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_tier: Option<String>,
     pub backup_stores: Vec<String>,

@@ -17,7 +17,7 @@ use millpond_api::backup::{BackupCounts, BackupReport};
 use millpond_core::backup::wire::{ExtendedRequest, ScrubRequest, SealRequest, SealResponse, ShardTier};
 use millpond_core::backup::{
     BackupAccess, BackupHistory, BackupManifest, BackupSegmentEntry, BackupShardEntry, DeletesAtBackup,
-    SegmentBackupAction, ancestors, chain, inherited_delete_ids,
+    RestoreProgress, SegmentBackupAction, ancestors, chain, inherited_delete_ids,
 };
 use millpond_core::class::ErrorClass;
 use millpond_core::cluster::{ClusterState, UndecodableObject};
@@ -257,10 +257,12 @@ fn history(
     erased.retain(|request| !known.may_hold(&request.name, request.version));
     let mut inherited = inherited_delete_ids(catalogue)?;
     inherited.extend(erased.into_iter().map(|request| request.name));
+    let restores = catalogue.all::<RestoreProgress>()?;
+    let restored_tier = restores.into_iter().find_map(|restore| restore.value.origin?.history?.used_tier);
     Ok(BackupHistory {
         tiers: FormerTier::urls(catalogue)?.into_iter().chain(context.tier.directory_url()).collect(),
         own_directory: own.map(|directory| directory.id.to_string()),
-        used_tier: context.tier.recorded_url(),
+        used_tier: context.tier.recorded_url().or(restored_tier),
         backup_stores: locations::known_urls(cluster)?.iter().map(ToString::to_string).collect(),
         ancestors: ancestors(catalogue)?.iter().map(ToString::to_string).collect(),
         inherited_deletes: inherited.into_iter().collect(),

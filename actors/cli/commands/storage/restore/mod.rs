@@ -97,7 +97,7 @@ pub(crate) struct Args {
     /// Go on without the records whose objects in the store are damaged or missing
     #[arg(long)]
     accept_data_loss: bool,
-    /// Go on although the store lacks finished delete requests. Their records come back
+    /// Go on although the store lacks finished delete requests, or is a copy that cannot be compared with the old tier. Their records come back
     #[arg(long)]
     accept_missing_deletes: bool,
     /// Resume a restore that stopped over 12 hours ago, and store the last records that it sent twice
@@ -146,8 +146,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     );
     let mut requests = Requests::read(&store, &manifest, &target).await?;
     let earlier = target.saved_progress(&store).await?;
-    requests.warn_of_tier(&args.from);
     let may_be_missing = args.accept_missing_deletes || args.later_deletes == Some(LaterDeletes::Ignore);
+    requests.check_tier(&args.from, may_be_missing)?;
     requests.check_complete(&store, may_be_missing).await?;
     let (ids, deletions) = requests.compile(args.later_deletes)?;
     requests.name_unconfirmed();
