@@ -84,6 +84,20 @@ async fn a_rotation_with_the_wrong_key_file_stops_no_query_and_can_be_undone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_and_a_delete_request_under_different_data_keys_are_listed() {
+    let (source, key) = encrypted().await;
+    let backups = url(&source.path("backups"));
+    for _ in 0..3 {
+        source.world.run(&["key", "rotate", "--key-file", &key, "--store", &backups]).await;
+        source.back_up(1, "backups").await;
+    }
+    source.delete_marked().await;
+    let list = ["backup", "list", &backups, "--key-file", &key, "--json"];
+    let listed = tokio::time::timeout(WAIT_TIMEOUT, source.world.run(&list)).await.unwrap();
+    assert_eq!(listed.lines().count(), 4, "{listed}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn neither_another_cluster_nor_a_repair_encrypts_the_stores_of_a_cluster_without_a_key() {
     let source = Source::start(1, "1h").await;
     source.back_up(1, "backups").await;

@@ -6,11 +6,13 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::{Args as ClapArgs, Subcommand};
+use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::backup::store::{BackupStore, BackupStoreError};
@@ -286,7 +288,8 @@ async fn list(store: &BackupStore, url: &BackupStoreUrl, json: bool) -> Result<E
     let (mut wrong, mut rows) = (false, Vec::new());
     let mut deletes = BTreeMap::new();
     let reads = stream::iter(ids).map(|id| async move { (store.manifest(&id).await, id) });
-    let mut reads = reads.buffered(BACKUP_MANIFESTS_AT_ONCE);
+    // No read may be pending while the loop uses the store, because it could hold the lock of the key ring.
+    let mut reads = pin!(reads.chunks(BACKUP_MANIFESTS_AT_ONCE).then(join_all).flat_map(stream::iter));
     while let Some((manifest, id)) = reads.next().await {
         match manifest {
             Ok(manifest) => {
