@@ -369,6 +369,7 @@ async fn a_spare_key_does_not_hide_a_damaged_ring() {
     fixture.node("node").put(NAME, data(9)).await.unwrap();
     fs::write(fixture.ring().remove(0), "").unwrap();
     assert_eq!(kind(fixture.node("node").put(NAME, data(9)).await), Key);
+    assert_eq!(kind(fixture.node("node").undo_rotation(false).await), Key);
 }
 
 #[tokio::test]

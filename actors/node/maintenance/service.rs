@@ -10,6 +10,7 @@ use crate::peers::call::serve_either;
 use crate::peers::links::RpcMethod;
 use crate::runtime::supervision::ChildSpec;
 use crate::service::NodeService;
+use crate::stores::spare_keys::SpareKeys;
 use crate::tier::jobs::describer::Describer;
 use crate::tier::jobs::tierer::Tierer;
 use crate::tier::jobs::watcher::Watcher;
@@ -25,12 +26,16 @@ pub fn service(storage: &StorageHandle) -> NodeService {
 }
 
 fn children(storage: &StorageHandle) -> Vec<ChildSpec> {
-    vec![
+    let mut jobs = vec![
         spec::<Tierer>(storage, "tierer"),
         spec::<Describer>(storage, "describer"),
         spec::<Eraser>(storage, "eraser"),
         spec::<Purger>(storage, "purger"),
         spec::<Coordinator>(storage, "deletes"),
         spec::<Watcher>(storage, "watcher"),
-    ]
+    ];
+    if storage.context.config().node.encryption.key_file.is_some() {
+        jobs.push(spec::<SpareKeys>(storage, "keys"));
+    }
+    jobs
 }

@@ -52,7 +52,9 @@ pub enum AttachError {
     Ambiguous(Vec<String>),
     #[error("the old cluster was formed with {0} shards; set `shards = {0}` in the cluster file")]
     ShardCount(u32),
-    #[error("{0}\nCheck the mount, this shell's credentials and the key file")]
+    #[error(
+        "{0}\nCheck the mount, this shell's credentials and the key file. To skip other clusters' directories, pass --cluster"
+    )]
     Store(StoreError),
     #[error(transparent)]
     Recovery(#[from] RecoveryError),

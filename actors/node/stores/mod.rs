@@ -5,6 +5,7 @@ mod adoption;
 pub mod ownership;
 mod relocation;
 pub mod routes;
+pub(crate) mod spare_keys;
 
 use futures_util::TryFutureExt as _;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};

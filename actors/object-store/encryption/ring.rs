@@ -288,14 +288,15 @@ impl Ring {
             WrappedKey::write(backend, wrapped.generation, &wrapped.read(spare, master).await?, master).await?;
         }
         let restored = Self::list(backend).await?;
+        for id in self.data_keys().into_keys().filter(|id| !lost.contains(id)) {
+            restored.unwrap(backend, file, id).await?;
+        }
         for foreign in self.in_use().filter(|wrapped| file.find(wrapped.master.id).is_none()) {
             if lost.contains(&foreign.data_key) {
                 let mut body = backend.read(&foreign.object(), None).await?.body;
                 backend
                     .write(&WrappedKey { is_undone: true, ..*foreign }.object(), body.take(body.len()), true)
                     .await?;
-            } else {
-                restored.unwrap(backend, file, foreign.data_key).await?;
             }
             backend.delete(&foreign.object()).await?;
         }

@@ -1,5 +1,7 @@
 //! Mistakes with keys: one that is dropped too early, and one that would lock a cluster out of its stores.
 
+use std::collections::BTreeSet;
+
 use super::*;
 
 /// Returns a cluster that has turned encryption on and made a backup, and its key file.
@@ -95,6 +97,23 @@ async fn backups_and_a_delete_request_under_different_data_keys_are_listed() {
     let list = ["backup", "list", &backups, "--key-file", &key, "--json"];
     let listed = tokio::time::timeout(WAIT_TIMEOUT, source.world.run(&list)).await.unwrap();
     assert_eq!(listed.lines().count(), 4, "{listed}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_keeps_the_spare_keys_of_an_idle_store_under_its_current_master_key() {
+    let (source, key) = encrypted().await;
+    let [backups, tier] = ["backups", "tier"].map(|name| url(&source.path(name)));
+    source.world.run(&["key", "add", &key]).await;
+    source.world.run(&["key", "rotate", "--key-file", &key, "--store", &backups, "--store", &tier]).await;
+    let text = fs::read_to_string(&key).unwrap();
+    fs::write(&key, text.lines().find(|line| line.starts_with("2 ")).unwrap()).unwrap();
+    let ring = |dir: &Path| fs::read_dir(dir.join("keyring")).unwrap().map(|entry| entry.unwrap().file_name());
+    let expected: BTreeSet<_> = ring(&source.path("backups")).chain(ring(&source.path("tier"))).collect();
+    let is_current = async || {
+        let spare: BTreeSet<_> = ring(&source.world.cluster.nodes[0].data).collect();
+        (spare == expected).then_some(()).ok_or(format!("{spare:?}"))
+    };
+    wait_until("the spare keys are those of the stores", WAIT_TIMEOUT, is_current).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
