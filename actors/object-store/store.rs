@@ -1,6 +1,6 @@
 //! The handle of an open store, with the operations that write, delete and list. Reads are in [`crate::read`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::ready;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -156,6 +156,11 @@ impl Store {
     /// rotation added is given up, so its objects count as corrupt. Giving up more than one needs `accepts_loss`.
     pub async fn undo_rotation(&self, accepts_loss: bool) -> Result<usize, StoreError> {
         self.keys.undo(accepts_loss).await
+    }
+
+    /// Returns the master keys that [`Self::undo_rotation`] has given up.
+    pub async fn undone_keys(&self) -> Result<BTreeSet<MasterKeyName>, StoreError> {
+        Ok(Ring::list(&self.backend).await?.undone_keys())
     }
 
     pub(crate) async fn key_for_write(&self, name: &str) -> Result<Option<SecretKey>, StoreError> {

@@ -136,6 +136,12 @@ impl Ring {
         counts
     }
 
+    /// Returns the master keys of the data keys that were given up.
+    pub(crate) fn undone_keys(&self) -> BTreeSet<MasterKeyName> {
+        let used = self.data_keys();
+        self.0.iter().filter(|wrapped| !used.contains_key(&wrapped.data_key)).map(|wrapped| wrapped.master).collect()
+    }
+
     /// Returns the greatest copy of each data key that a master key in `file` wraps, with that master key.
     fn unlocked<'a>(&self, file: &'a KeyFile) -> BTreeMap<KeyId, (WrappedKey, &'a MasterKey)> {
         self.0
@@ -220,11 +226,11 @@ impl Ring {
     /// Fails unless the file unwraps every data key, and returns their number.
     pub(crate) async fn verify(&self, backend: &Backend, file: &KeyFile) -> Result<usize, StoreError> {
         let keys = self.data_keys();
-        if let Some((undone, _)) = self.unlocked(file).values().find(|(it, _)| !keys.contains_key(&it.data_key)) {
+        if let Some(undone) = self.undone_keys().into_iter().find(|master| file.find(master.id).is_some()) {
             return Err(StoreError::key(format!(
                 "{} may still need master key {}, which `millpond key undo` has given up: give every node this key file, and run \
                  `millpond key rotate`",
-                backend.url, undone.master
+                backend.url, undone
             )));
         }
         for id in keys.keys() {

@@ -68,6 +68,9 @@ async fn a_rotation_with_the_wrong_key_file_stops_no_query_and_can_be_undone() {
         .run(&["key", "undo", "--key-file", &key, "--data", &data, "--store", &backups, "--store", &tier])
         .await;
     source.world.run(&verify).await;
+    let repair = ["tier", "repair", &tier, "--dry-run", "--key-file", &key, "--node", &source.world.url(1)];
+    let output = source.world.command(&repair).await;
+    assert!(String::from_utf8_lossy(&output.stderr).contains("has given up master key 2"), "{output:?}");
     source.back_up(1, "backups").await;
     source.world.run(&["key", "add", &key]).await;
     source.world.run(&["key", "rotate", "--key-file", &key, "--store", &backups]).await;

@@ -193,6 +193,12 @@ async fn open(args: &RepairArgs, report: &ShardTierReport) -> Result<Stores> {
     if report.marker.is_some() && !has(&report.marker).await? {
         wait(Some(MARK_TIMEOUT), is_same).await?;
     }
+    for key in tier.undone_keys().await? {
+        eprintln!(
+            "warning: `millpond key undo` has given up master key {key}, so its objects look lost. If any node has that key, use its key \
+             file before you give up records"
+        );
+    }
     // The nodes could not read it if a repair encrypted it.
     if is_marked_without_key(&open(None)?).await? {
         tier = open(None)?;
