@@ -3,15 +3,18 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Fails if `root` is empty or missing, and is at or below a configured mount point on which nothing is mounted.
+/// Begins the options that mount a Btrfs subvolume, which can look like a directory that is bound to itself.
+const SUBVOLUME: &str = "subvol";
+
+/// Fails if `root` has no subdirectory, unlike every used store, and is at or below a configured mount point on which nothing is mounted.
 pub(crate) fn check_mounted(root: &Path) -> Result<(), String> {
-    if fs::read_dir(root).is_ok_and(|mut entries| entries.next().is_some()) {
+    if fs::read_dir(root).is_ok_and(|entries| entries.flatten().any(|entry| entry.path().is_dir())) {
         return Ok(());
     }
     let Ok(mounted) = fs::read_to_string("/proc/self/mountinfo") else { return Ok(()) };
     let Some((point, file)) = unmounted(root, Path::new("/etc"), &mounted) else { return Ok(()) };
     Err(format!(
-        "{} is a mount point in {}, and nothing is mounted there. Mount it; to use the local disk instead, create any file in {}",
+        "{} is a mount point in {}, and nothing is mounted there. Mount it; to use the local disk instead, create any directory in {}",
         point.display(),
         file.display(),
         root.display()
@@ -40,7 +43,7 @@ fn unmounted(root: &Path, etc: &Path, mounted: &str) -> Option<(PathBuf, PathBuf
     }
     let units = fs::read_dir(etc.join("systemd/system")).ok()?.flatten().map(|entry| entry.path());
     units.filter(|unit| unit.extension().is_some_and(|it| it == "mount")).find_map(|unit| {
-        let text = fs::read_to_string(&unit).ok()?;
+        let text = fs::read_to_string(&unit).ok().filter(|text| !text.contains(SUBVOLUME))?;
         let point = text
             .lines()
             .filter_map(|line| line.split_once('='))
@@ -58,7 +61,8 @@ fn columns(line: &str) -> Vec<PathBuf> {
 
 /// Returns the mount points in fstab(5), except directories that are bound to themselves.
 fn configured_mounts(fstab: &str) -> impl Iterator<Item = PathBuf> {
-    let rows = fstab.lines().filter(|line| !line.trim_start().starts_with('#')).map(columns);
+    let rows =
+        fstab.lines().filter(|line| !line.trim_start().starts_with('#') && !line.contains(SUBVOLUME)).map(columns);
     rows.filter_map(|row| row.get(1).filter(|point| **point != row[0]).cloned())
 }
 
@@ -87,7 +91,7 @@ mod tests {
         }
         std::os::unix::fs::symlink(etc.join("my share"), etc.join("link")).unwrap();
         let share = format!("nas:/logs\t{at}/my\\040share/ nfs nofail 0 0\n");
-        fs::write(etc.join("fstab"), format!("/dev/a / ext4\n #nas:/old {at}/old nfs\n/dev/b none swap\n\n{share}"))
+        fs::write(etc.join("fstab"), format!("/dev/a / ext4\n #nas:/old {at}/old nfs\n/dev/b none swap\n/dev/a {at}/srv btrfs subvol=/@/srv\n\n{share}"))
             .unwrap();
         fs::write(etc.join("systemd/system/unit.mount"), format!("[Mount]\nWhere = {at}/unit\n")).unwrap();
         let share = format!("2 1 0:40 / {at}/my\\040share rw - nfs nas:/logs rw");
@@ -101,6 +105,7 @@ mod tests {
             ("unit/tier", &format!("1 0 8:1 / / ro\n2 1 8:1 /elsewhere {at}/unit rw"), None),
             ("unit2", "", None),
             ("old", "", None),
+            ("srv", "", None),
         ] {
             let found = unmounted(&etc.join(root), &etc, mounted).map(|(point, _)| point);
             assert_eq!(found, expected.map(|point| etc.join(point)), "{root}");
