@@ -12,12 +12,13 @@ use crate::runtime::env::store::StoreError;
 use crate::stores::ownership::marked_tiers;
 use crate::tier::descriptions::described;
 
-/// Does not fail, because the operator decides whether a restore goes on during an outage of the tier.
+/// Does not fail, because a restore is needed most when the tier is lost.
 pub(super) async fn find(context: &NodeContext, source: Option<ClusterId>) -> SourceTier {
     let mut found = SourceTier::default();
     if let Some(source) = source.filter(|_| context.tier.url().is_some()) {
-        let searched = timeout(2 * limits::TIER_SILENCE_MAX, search_tier(context, source, &mut found)).await;
-        found.is_partial = !matches!(searched, Ok(Ok(())));
+        let search = context.tier.unless_silent(2 * limits::TIER_SILENCE_MAX, search_tier(context, source, &mut found));
+        let searched = timeout(limits::TIER_REQUEST_DEADLINE, search).await;
+        found.is_partial = !matches!(searched, Ok(Ok(Ok(()))));
     }
     found
 }

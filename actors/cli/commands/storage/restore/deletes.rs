@@ -83,9 +83,8 @@ impl<'a> Requests<'a> {
         Ok(Self { manifest, source, relatives, saved_by_target, target: listed, tier })
     }
 
-    /// Says so if the target's tier may be an empty mount point, or if the store may be an older copy unnoticed. Fails if the store is
-    /// a copy, and the tier that would tell whether it is current cannot be read, unless that is accepted.
-    pub(super) fn check_tier(&self, url: &BackupStoreUrl, is_accepted: bool) -> Result<()> {
+    /// Says so if the target's tier may be an empty mount point, or if the store may be an older copy unnoticed.
+    pub(super) fn warn_of_tier(&self, url: &BackupStoreUrl) {
         let history = self.manifest.history.as_ref();
         let used_tier = history.and_then(|history| history.used_tier.as_ref());
         if let Some(unused) = self.tier.unused_url.as_ref().filter(|url| url.starts_with("file:")) {
@@ -95,28 +94,25 @@ impl<'a> Requests<'a> {
             );
             if is_held {
                 eprintln!(
-                    "note: the first upload waits for the share; if the old tier is lost, run `millpond store adopt {unused}`"
+                    "note: unless it is done, the first upload waits for the share; if the old tier is lost, run `millpond store adopt {unused}`"
                 );
             }
         }
         let is_copy = history.is_some_and(|history| !history.backup_stores.iter().any(|store| url.is(store)));
         if self.tier.is_partial {
-            let why = "the cluster cannot read all of its tier in time, which may have delete requests that the store has missed";
-            ensure!(
-                is_accepted || !is_copy || used_tier.is_none(),
-                "the backup was made at another URL, and {why}. Try again, or pass --accept-missing-deletes"
+            eprintln!(
+                "warning: the cluster cannot read all of its tier, which may have delete requests that the store has missed. Once it can, \
+                 run this command again, which names them"
             );
-            eprintln!("warning: {why}. Once it can, run this command again, which names them");
         }
         let why = if is_copy {
             "the backup was made at another URL"
         } else if used_tier.is_some() && self.tier.deletes.is_none() {
             "the old tier was not read"
         } else {
-            return Ok(());
+            return;
         };
         eprintln!("note: {why}; if this is a copy of the backup store, repeat the deletes since it was copied");
-        Ok(())
     }
 
     /// Fails if the store lacks a request that the cluster's newest backup names as finished, or that the tier names,

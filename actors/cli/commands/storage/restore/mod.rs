@@ -27,6 +27,7 @@ use millpond_api::restore::{RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, 
 use millpond_core::backup::{BackupAccess, RestoreOrigin, RestoreProgress, TenantLimitsRestorePlan};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::ClusterId;
+use millpond_core::limits::TIER_REQUEST_DEADLINE;
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::choice::{Ambiguous, unambiguous};
@@ -97,7 +98,7 @@ pub(crate) struct Args {
     /// Go on without the records whose objects in the store are damaged or missing
     #[arg(long)]
     accept_data_loss: bool,
-    /// Go on although the store lacks finished delete requests, or is a copy that cannot be compared with the old tier. Their records come back
+    /// Go on although the store lacks finished delete requests. Their records come back
     #[arg(long)]
     accept_missing_deletes: bool,
     /// Resume a restore that stopped over 12 hours ago, and store the last records that it sent twice
@@ -139,7 +140,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         retention::await_same(&nodes, &manifest).await?;
     }
     retention::warn_of_expired(&store, &manifest, report.retention.as_ref()).await;
-    let target = RestoreTarget { client, cluster, backup: manifest.id.clone() };
+    let slow_client = nodes.connect(TIER_REQUEST_DEADLINE + ATTEMPT_TIMEOUT)?.with_patience(args.timeout);
+    let target = RestoreTarget { client, slow_client, cluster, backup: manifest.id.clone() };
     ensure!(
         saved.as_ref().is_none_or(|saved| saved.groups.is_empty()) || target.history().await?.is_some(),
         "the backup has consumer groups, which would skip messages in this cluster; first run `millpond upgrade finish`"
@@ -147,7 +149,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let mut requests = Requests::read(&store, &manifest, &target).await?;
     let earlier = target.saved_progress(&store).await?;
     let may_be_missing = args.accept_missing_deletes || args.later_deletes == Some(LaterDeletes::Ignore);
-    requests.check_tier(&args.from, may_be_missing)?;
+    requests.warn_of_tier(&args.from);
     requests.check_complete(&store, may_be_missing).await?;
     let (ids, deletions) = requests.compile(args.later_deletes)?;
     requests.name_unconfirmed();
@@ -308,6 +310,8 @@ fn describe_rest(progress: &RestoreProgress, saved: Option<&BackupAccess>) -> &'
 /// The cluster that a backup is restored into.
 struct RestoreTarget {
     client: ClusterClient,
+    /// For the request that searches the tier.
+    slow_client: ClusterClient,
     cluster: ClusterId,
     backup: String,
 }

@@ -15,6 +15,7 @@ use serde::de::IgnoredAny;
 
 use super::choice::newest_of_relatives;
 use super::{RestoreTarget, refusal};
+use crate::cluster::ClusterClient;
 use crate::cluster::Request;
 use crate::commands::now;
 
@@ -35,16 +36,16 @@ fn with_ancestors(cluster: ClusterId, lineage: &Lineage) -> impl Iterator<Item =
 impl RestoreTarget {
     /// Returns the restores that the cluster has recorded, or `None` if it is older than cluster version 11.
     pub(super) async fn history(&self) -> Result<Option<RestoreHistory>> {
-        self.history_at(RESTORE_PROGRESS_PATH).await
+        Self::history_at(&self.client, RESTORE_PROGRESS_PATH).await
     }
 
     /// Like [`Self::history`], with what the cluster's tier store has about `source`.
     pub(super) async fn history_with(&self, source: ClusterId) -> Result<Option<RestoreHistory>> {
-        self.history_at(&format!("{RESTORE_PROGRESS_PATH}?source={source}")).await
+        Self::history_at(&self.slow_client, &format!("{RESTORE_PROGRESS_PATH}?source={source}")).await
     }
 
-    async fn history_at(&self, path: &str) -> Result<Option<RestoreHistory>> {
-        let response = self.client.request(Method::GET, path, &[], Bytes::new()).await?;
+    async fn history_at(client: &ClusterClient, path: &str) -> Result<Option<RestoreHistory>> {
+        let response = client.request(Method::GET, path, &[], Bytes::new()).await?;
         match response.status {
             StatusCode::OK => Ok(Some(serde_json::from_slice(&response.body).context("unexpected response")?)),
             StatusCode::NOT_FOUND | StatusCode::CONFLICT => Ok(None),
