@@ -27,31 +27,31 @@ fn unmounted(root: &Path, etc: &Path, mounted: &str) -> Option<(PathBuf, PathBuf
         path.ancestors().find_map(|dir| Some(dir.canonicalize().ok()?.join(path.strip_prefix(dir).ok()?)))
     };
     let real_root = resolve(root)?;
-    let innermost = active_mounts(mounted)
-        .into_iter()
-        .filter(|point| real_root.starts_with(point))
-        .max()
-        .unwrap_or_else(|| "/".into());
     // Other mount points are not resolved, because their servers may be down.
-    let is_unmounted = |point: &PathBuf| {
-        (root.starts_with(point) || real_root.starts_with(point))
-            && resolve(point).is_some_and(|real| real_root.starts_with(&real) && !innermost.starts_with(&real))
+    let is_unmounted = |point: &Path, entry: &str| {
+        let is_missing = |real: PathBuf| {
+            let active = active_mounts(mounted, entry.contains(SUBVOLUME));
+            real_root.starts_with(&real) && !active.iter().any(|it| real_root.starts_with(it) && it.starts_with(&real))
+        };
+        point.parent().is_some()
+            && (root.starts_with(point) || real_root.starts_with(point))
+            && resolve(point).is_some_and(is_missing)
     };
     let fstab = etc.join("fstab");
-    if let Some(point) = configured_mounts(&fs::read_to_string(&fstab).unwrap_or_default()).find(is_unmounted) {
-        return Some((point, fstab));
+    for entry in fs::read_to_string(&fstab).unwrap_or_default().lines().filter(|it| !it.trim_start().starts_with('#')) {
+        if let [source, point, ..] = &columns(entry)[..]
+            && source != point
+            && is_unmounted(point, entry)
+        {
+            return Some((point.clone(), fstab));
+        }
     }
     let units = fs::read_dir(etc.join("systemd/system")).ok()?.flatten().map(|entry| entry.path());
     units.filter(|unit| unit.extension().is_some_and(|it| it == "mount")).find_map(|unit| {
-        let text = fs::read_to_string(&unit).ok().filter(|text| !text.contains(SUBVOLUME))?;
-        let point = text
-            .lines()
-            .filter_map(|line| line.split_once('='))
-            .find(|(key, _)| key.trim() == "Where")?
-            .1
-            .trim()
-            .into();
-        is_unmounted(&point).then_some((point, unit))
+        let text = fs::read_to_string(&unit).ok()?;
+        let (_, point) = text.lines().filter_map(|line| line.split_once('=')).find(|(key, _)| key.trim() == "Where")?;
+        let point = PathBuf::from(point.trim());
+        is_unmounted(&point, &text).then_some((point, unit))
     })
 }
 
@@ -59,22 +59,15 @@ fn columns(line: &str) -> Vec<PathBuf> {
     line.split_ascii_whitespace().map(|column| column.replace(r"\040", " ").into()).collect()
 }
 
-/// Returns the mount points in fstab(5), except directories that are bound to themselves.
-fn configured_mounts(fstab: &str) -> impl Iterator<Item = PathBuf> {
-    let rows =
-        fstab.lines().filter(|line| !line.trim_start().starts_with('#') && !line.contains(SUBVOLUME)).map(columns);
-    rows.filter_map(|row| row.get(1).filter(|point| **point != row[0]).cloned())
-}
-
-/// Returns the mount points in `mountinfo`, except directories that are bound to themselves, as by systemd's `ReadWritePaths`.
-fn active_mounts(mountinfo: &str) -> Vec<PathBuf> {
+/// Returns the mount points in `mountinfo`. Directories that are bound to themselves, as by systemd's `ReadWritePaths`, are optional.
+fn active_mounts(mountinfo: &str, with_self_bound: bool) -> Vec<PathBuf> {
     let rows: Vec<_> = mountinfo.lines().map(columns).collect();
     let mounts = || rows.iter().filter_map(|row| row.get(2..)?.first_chunk::<3>());
     let is_real = |[device, root, point]: &&[PathBuf; 3]| {
         let mut outer = mounts().filter(|[outer_device, _, outer]| outer_device == device && outer != point);
         !outer.any(|[_, outer_root, outer]| point.strip_prefix(outer).is_ok_and(|rest| outer_root.join(rest) == *root))
     };
-    mounts().filter(is_real).map(|[.., point]| point.clone()).collect()
+    mounts().filter(|mount| with_self_bound || is_real(mount)).map(|[.., point]| point.clone()).collect()
 }
 
 #[cfg(test)]
@@ -105,7 +98,8 @@ mod tests {
             ("unit/tier", &format!("1 0 8:1 / / ro\n2 1 8:1 /elsewhere {at}/unit rw"), None),
             ("unit2", "", None),
             ("old", "", None),
-            ("srv", "", None),
+            ("srv", "", Some("srv")),
+            ("srv", &format!("1 0 0:9 /@ / rw\n2 1 0:9 /@{at}/srv {at}/srv rw"), None),
         ] {
             let found = unmounted(&etc.join(root), &etc, mounted).map(|(point, _)| point);
             assert_eq!(found, expected.map(|point| etc.join(point)), "{root}");
