@@ -49,6 +49,8 @@ pub(crate) const KEY_RING_AGE_PER_LISTING: u32 = 4;
 pub(crate) const DATA_KEYS_MAX: usize = 1_000;
 /// The maximum number of objects in a key ring. A data key has several only during a rotation.
 pub(crate) const KEY_RING_OBJECTS_MAX: usize = 8 * DATA_KEYS_MAX;
+/// How many master keys wrap each spare key. `key add` may have run several times since the previous key file.
+pub(crate) const SPARE_MASTER_KEYS: usize = 4;
 /// The maximum size of a key file, which is room for more master keys than a store has data keys.
 pub(crate) const KEY_FILE_BYTES_MAX: u64 = MIB as u64;
 

@@ -1,9 +1,10 @@
 //! Keeps this node's spare keys current, also for the stores that it rarely uses. Checking a store's keys saves them.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, FutureExt as _, Shared, join, join_all};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::limits;
 use millpond_store::{KeyFile, MasterKeyName};
@@ -25,6 +26,8 @@ pub(crate) struct SpareKeys {
     setup: Setup,
     /// The last check and the pause after it, which is short after a change, because a rotation or a first write is likely to follow.
     checked: Option<(Instant, Duration)>,
+    /// An unfinished check is continued, because each new one would block another thread on a hung share.
+    checks: BTreeMap<BackupStoreUrl, Shared<BoxFuture<'static, Option<()>>>>,
 }
 
 impl Job for SpareKeys {
@@ -40,11 +43,17 @@ impl Job for SpareKeys {
             None => limits::TIER_OWNER_RETRY,
         };
         let tier = setup.tier.clone().map(|_| async { context.tier.store().await?.check_keys().await });
-        let check = |url| async move { open_store(context, url, false).await.ok()?.markers().check_keys().await.ok() };
-        let backups = join_all(setup.backup_stores.clone().into_iter().map(check));
+        self.checks.retain(|url, check| check.peek().is_none() && setup.backup_stores.contains(url));
+        for url in setup.backup_stores.clone() {
+            let (entry, context) = (self.checks.entry(url.clone()), context.clone());
+            let check =
+                async move { open_store(&context, url, false).await.ok()?.markers().check_keys().await.ok().map(drop) };
+            entry.or_insert_with(|| check.boxed().shared());
+        }
+        let backups = join_all(self.checks.values().cloned());
         // The jobs that use a store report its failures.
         drop(timeout(limits::BACKUP_DELETES_DEADLINE, join(join_all(tier), backups)).await);
-        *self = Self { setup, checked: Some((Instant::now(), pause)) };
+        (self.setup, self.checked) = (setup, Some((Instant::now(), pause)));
         false
     }
 }

@@ -239,11 +239,12 @@ impl Ring {
         Ok(keys.len())
     }
 
-    /// Adds the data keys that the file unwraps to the spare keys. All of those are kept under the file's two newest master keys, so that
-    /// they outlast both the removal of the older one and the return of the previous file.
+    /// Adds the data keys that the file unwraps to the spare keys. All of those are kept under the file's newest master keys, so that
+    /// they outlast both the removal of the older ones and the return of the previous file.
     pub(crate) async fn save(&self, backend: &Backend, file: &KeyFile, spare: &Backend) -> Result<(), StoreError> {
         let spares = Self::list(spare).await?;
-        let masters: Vec<_> = file.names().take(2).filter_map(|name| file.find(name.id)).collect();
+        let masters: Vec<_> =
+            file.names().take(limits::SPARE_MASTER_KEYS).filter_map(|name| file.find(name.id)).collect();
         let (own, mut others) = (self.unlocked(file), spares.unlocked(file));
         others.retain(|id, _| !own.contains_key(id));
         for (source, keys) in [(backend, &own), (spare, &others)] {
