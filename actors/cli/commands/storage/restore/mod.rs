@@ -129,7 +129,6 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let store = args.key.open(&args.from)?;
     let manifest = select_manifest(&store, &args.from, args.backup.clone()).await?;
     let nodes = NodesArgs::new(args.nodes.nodes, args.nodes.credentials);
-    let client = nodes.connect(ATTEMPT_TIMEOUT)?.with_patience(args.timeout);
     let report: BackupReport = fetch_json(&nodes, "/api/v1/backup").await?;
     let cluster = report.cluster.context("the cluster has not formed yet")?;
     let cluster = ClusterId(u128::from_str_radix(&cluster, 16).context("unexpected response")?);
@@ -140,8 +139,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         retention::await_same(&nodes, &manifest).await?;
     }
     retention::warn_of_expired(&store, &manifest, report.retention.as_ref()).await;
-    let slow_client = nodes.connect(TIER_REQUEST_DEADLINE + ATTEMPT_TIMEOUT)?.with_patience(args.timeout);
-    let target = RestoreTarget { client, slow_client, cluster, backup: manifest.id.clone() };
+    let target = RestoreTarget::connect(&nodes, args.timeout, cluster, manifest.id.clone())?;
     ensure!(
         saved.as_ref().is_none_or(|saved| saved.groups.is_empty()) || target.history().await?.is_some(),
         "the backup has consumer groups, which would skip messages in this cluster; first run `millpond upgrade finish`"
@@ -317,6 +315,16 @@ struct RestoreTarget {
 }
 
 impl RestoreTarget {
+    fn connect(nodes: &NodesArgs, patience: Duration, cluster: ClusterId, backup: String) -> Result<Self> {
+        let connect = |timeout| nodes.connect(timeout).map(|client| client.with_patience(patience));
+        Ok(Self {
+            client: connect(ATTEMPT_TIMEOUT)?,
+            slow_client: connect(TIER_REQUEST_DEADLINE + ATTEMPT_TIMEOUT)?,
+            cluster,
+            backup,
+        })
+    }
+
     async fn request_json<T: DeserializeOwned>(
         &self,
         method: Method,

@@ -1,6 +1,7 @@
 //! Where a restore keeps its progress, and whether a new one may begin.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
@@ -15,8 +16,7 @@ use serde::de::IgnoredAny;
 
 use super::choice::newest_of_relatives;
 use super::{RestoreTarget, refusal};
-use crate::cluster::ClusterClient;
-use crate::cluster::Request;
+use crate::cluster::{ClusterClient, Request};
 use crate::commands::now;
 
 /// Page size for checking that the cluster is empty. Small, because records can be large.
@@ -41,7 +41,13 @@ impl RestoreTarget {
 
     /// Like [`Self::history`], with what the cluster's tier store has about `source`.
     pub(super) async fn history_with(&self, source: ClusterId) -> Result<Option<RestoreHistory>> {
-        Self::history_at(&self.slow_client, &format!("{RESTORE_PROGRESS_PATH}?source={source}")).await
+        let path = format!("{RESTORE_PROGRESS_PATH}?source={source}");
+        let mut search = pin!(Self::history_at(&self.slow_client, &path));
+        if let Ok(found) = tokio::time::timeout(super::ATTEMPT_TIMEOUT, &mut search).await {
+            return found;
+        }
+        eprintln!("waiting for the cluster to search its tier for delete requests");
+        search.await
     }
 
     async fn history_at(client: &ClusterClient, path: &str) -> Result<Option<RestoreHistory>> {
