@@ -283,6 +283,21 @@ async fn slow_listings_fail_neither_a_repair_nor_the_first_query_and_a_delete_sa
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_waits_for_the_slow_listings_of_the_tier() {
+    let mut tiered = TierWorld::start(1, String::new).await;
+    tiered.tier("").await;
+    let (backups, node) = (tiered.world.path_of("backups"), tiered.world.url(1));
+    run_ok(&["backup", "run", &format!("file://{backups}"), "--node", &node], &[]).await;
+    let lost = tiered.world.cluster.node(1);
+    lost.kill().unwrap();
+    fs::remove_dir_all(&lost.data).unwrap();
+    tiered.bucket.set_mode(ProxyMode::SlowListings).await;
+    tiered.world.start_node(1).await;
+    let (output, text) = millpond(&["restore", "--from", &backups, "--to", &node], &[]).await;
+    assert!(output.status.success() && !text.contains("cannot read all of its tier"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upload_whose_object_has_left_the_store_since_it_was_read_back_is_not_committed() {
     let mut tiered = TierWorld::start(1, String::new).await;
     // Several listings lie between the last object and the commit.

@@ -166,15 +166,24 @@ pub struct RestoreHistory {
     pub source_tier: SourceTier,
 }
 
-/// What the target of a restore finds in its tier store about the cluster in the parameter `source`.
+/// What the target of a restore finds in its tier store about the first cluster in the parameter `source`. The others are its ancestors.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceTier {
     /// The delete requests of that cluster and of its successors, if any of them has described itself there.
     pub deletes: Option<Vec<SavedDelete>>,
+    /// Those of its ancestors, and of their other successors.
+    #[serde(default)]
+    pub deletes_of_relatives: Vec<SavedDelete>,
     /// The store's URL, if no other cluster has markers in it.
     pub unused_url: Option<String>,
     /// Whether a part of the store could not be read.
     pub is_partial: bool,
+}
+
+impl SourceTier {
+    pub fn all_deletes(&self) -> impl Iterator<Item = &SavedDelete> {
+        self.deletes.iter().flatten().chain(&self.deletes_of_relatives)
+    }
 }
 
 /// Returns the clusters whose records a cluster has through a restore, a recovery or their tier.

@@ -1,4 +1,4 @@
-//! Searches the tier store of a restore's target for what the backup's cluster and its successors have published there.
+//! Searches the tier store of a restore's target for what the backup's cluster and its relatives have published there.
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use millpond_core::backup::SourceTier;
@@ -12,11 +12,11 @@ use crate::runtime::env::store::StoreError;
 use crate::stores::ownership::marked_tiers;
 use crate::tier::descriptions::described;
 
-/// Does not fail, because a restore is needed most when the tier is lost.
-pub(super) async fn find(context: &NodeContext, source: Option<ClusterId>) -> SourceTier {
+/// Does not fail, because a restore is needed most when the tier is lost. `family` is the backup's cluster, then its ancestors.
+pub(super) async fn find(context: &NodeContext, family: &[ClusterId]) -> SourceTier {
     let mut found = SourceTier::default();
-    if let Some(source) = source.filter(|_| context.tier.url().is_some()) {
-        let search = context.tier.unless_silent(2 * limits::TIER_SILENCE_MAX, search_tier(context, source, &mut found));
+    if let Some(family) = family.split_first().filter(|_| context.tier.url().is_some()) {
+        let search = context.tier.unless_silent(2 * limits::TIER_SILENCE_MAX, search_tier(context, family, &mut found));
         let searched = timeout(limits::TIER_REQUEST_DEADLINE, search).await;
         found.is_partial = !matches!(searched, Ok(Ok(Ok(()))));
     }
@@ -24,7 +24,11 @@ pub(super) async fn find(context: &NodeContext, source: Option<ClusterId>) -> So
 }
 
 /// Adds to `found` as it reads, so that one slow or unreadable directory does not hide the others.
-async fn search_tier(context: &NodeContext, source: ClusterId, found: &mut SourceTier) -> Result<(), StoreError> {
+async fn search_tier(
+    context: &NodeContext,
+    (source, ancestors): (&ClusterId, &[ClusterId]),
+    found: &mut SourceTier,
+) -> Result<(), StoreError> {
     let (store, own) = (context.tier.store().await?, context.tier.directory().map(|own| own.id));
     let (mut directories, mut outcome) = (marked_tiers(&*store).await?, Ok(()));
     directories.retain(|directory| Some(*directory) != own);
@@ -34,10 +38,15 @@ async fn search_tier(context: &NodeContext, source: ClusterId, found: &mut Sourc
     }
     let read = |directory| described::<ClusterDescription>(&*store, directory, ShardId::METADATA);
     let mut descriptions: FuturesUnordered<_> = directories.into_iter().map(read).collect();
+    let descends_from =
+        |other: &ClusterDescription, id: &ClusterId| other.cluster == *id || other.ancestors.contains(id);
     while let Some(other) = descriptions.next().await {
         match other {
-            Ok(Some(other)) if other.cluster == source || other.ancestors.contains(&source) => {
+            Ok(Some(other)) if descends_from(&other, source) => {
                 found.deletes.get_or_insert_default().extend(other.deletes)
+            }
+            Ok(Some(other)) if ancestors.iter().any(|it| descends_from(&other, it)) => {
+                found.deletes_of_relatives.extend(other.deletes)
             }
             Ok(_) => {}
             Err(error) => outcome = Err(error),

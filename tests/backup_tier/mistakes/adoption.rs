@@ -126,6 +126,19 @@ async fn a_restored_cluster_waits_for_the_old_tier_to_be_mounted_and_passes_its_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_finds_the_request_of_an_ancestor_that_only_the_tier_has() {
+    let (mut source, second) = tokio::join!(Source::start(1, "1h"), TestCluster::start(1, ""));
+    source.back_up(1, "backups").await;
+    let ([first, later], node) = (["backups", "later"].map(|name| url(&source.path(name))), source.world.url(1));
+    run_ok(&["restore", "--from", &first, "--to", &second.url(1)], &[]).await;
+    run_ok(&["backup", "run", &later, "--node", &second.url(1)], &[]).await;
+    let request = source.delete_marked().await;
+    source.wait_for_description(&request, true).await;
+    source.restart(lose).await;
+    assert!(run_failing(&["restore", "--from", &later, "--to", &node], &[]).await.contains(&request));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_says_so_if_it_cannot_read_the_old_tier() {
     let mut source = Source::start(1, "1h").await;
     source.back_up(1, "backups").await;

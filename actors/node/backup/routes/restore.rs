@@ -49,9 +49,10 @@ pub fn routes(context: NodeContext, kafka: KafkaHandle) -> Routes {
 
 async fn history(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let params = RequestParams::from_query(request.uri().query())?;
-    let source = params.get("source").map(|id| u128::from_str_radix(id, 16).map(ClusterId)).transpose();
-    let source = source.map_err(|_| RequestError::bad_request("`source` is not a cluster id"))?;
-    let source_tier = source_tier::find(&context, source).await;
+    let ids = params.get("source").into_iter().flat_map(|ids| ids.split(','));
+    let family: Result<Vec<_>, _> = ids.map(|id| u128::from_str_radix(id, 16).map(ClusterId)).collect();
+    let family = family.map_err(|_| RequestError::bad_request("`source` is not a list of cluster ids"))?;
+    let source_tier = source_tier::find(&context, &family).await;
     let cluster = upgraded_cluster(&context, ClusterVersion::RECOVERY, "records of restores").await?;
     let restores = cluster.catalogue().all::<RestoreProgress>().map_err(unavailable)?;
     let ancestors = ancestors(cluster.catalogue()).map_err(unavailable)?.iter().map(ToString::to_string).collect();

@@ -49,7 +49,7 @@ impl<'a> Requests<'a> {
         target: &RestoreTarget,
     ) -> Result<Self> {
         let RestoreHistory { deletes: listed, source_tier: tier, .. } =
-            target.history_with(manifest.cluster()).await?.unwrap_or_default();
+            target.history_with(manifest).await?.unwrap_or_default();
         let lineage = store.lineage().await?;
         // Below cluster version 11, a backup does not say which requests of its ancestors were applied already.
         let ignored = if manifest.history.is_none() { lineage.ancestors(manifest.cluster()) } else { BTreeSet::new() };
@@ -63,7 +63,7 @@ impl<'a> Requests<'a> {
         let saved_by_target = at_any_offset(target.cluster).await?;
         let mut source = saved_deletes(store, manifest.cluster()).await?;
         // Either the store has missed these or the tier their cancellation, so the operator is asked.
-        for published in tier.deletes.iter().flatten().filter(|it| it.request.selection().is_some()) {
+        for published in tier.all_deletes().filter(|it| it.request.selection().is_some()) {
             if source.iter().chain(&relatives).all(|saved| saved.id != published.id) {
                 let is_own = published.cluster == manifest.cluster().0;
                 relatives.push(if is_own {
@@ -135,7 +135,7 @@ impl<'a> Requests<'a> {
         let is_later = |it: &&SavedDelete| {
             if it.cluster == manifest.cluster().0 { manifest.may_hold(it) } else { it.request.created > manifest.began }
         };
-        lost.extend(self.tier.deletes.iter().flatten().filter(is_later).map(|it| it.id.clone()).filter(is_missing));
+        lost.extend(self.tier.all_deletes().filter(is_later).map(|it| it.id.clone()).filter(is_missing));
         let listed = |ids: &BTreeSet<String>| escaped(&Vec::from_iter(ids.iter().map(String::as_str)).join(", "));
         if !doubtful.is_empty() {
             eprintln!(

@@ -9,7 +9,7 @@ use hyper::{Method, StatusCode};
 use millpond_actors::backup::store::BackupStore;
 use millpond_api::restore::RESTORE_PROGRESS_PATH;
 use millpond_core::access::AUDIT_TENANT;
-use millpond_core::backup::{Lineage, RestoreHistory, RestoreOrigin, RestoreProgress};
+use millpond_core::backup::{BackupManifest, Lineage, RestoreHistory, RestoreOrigin, RestoreProgress};
 use millpond_core::id::ClusterId;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -39,8 +39,10 @@ impl RestoreTarget {
         Self::history_at(&self.client, RESTORE_PROGRESS_PATH).await
     }
 
-    /// Like [`Self::history`], with what the cluster's tier store has about `source`.
-    pub(super) async fn history_with(&self, source: ClusterId) -> Result<Option<RestoreHistory>> {
+    /// Like [`Self::history`], with what the cluster's tier store has about a backup's cluster and its relatives.
+    pub(super) async fn history_with(&self, manifest: &BackupManifest) -> Result<Option<RestoreHistory>> {
+        let ancestors = manifest.history.iter().flat_map(|history| &history.ancestors);
+        let source = ancestors.fold(manifest.cluster().to_string(), |ids, id| format!("{ids},{id}"));
         let path = format!("{RESTORE_PROGRESS_PATH}?source={source}");
         let mut search = pin!(Self::history_at(&self.slow_client, &path));
         if let Ok(found) = tokio::time::timeout(super::ATTEMPT_TIMEOUT, &mut search).await {
