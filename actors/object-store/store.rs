@@ -158,6 +158,11 @@ impl Store {
         self.keys.undo(accepts_loss).await
     }
 
+    /// Fails with a key error if the ring has lost an older data key. This needs no key file.
+    pub async fn check_ring_complete(&self) -> Result<(), StoreError> {
+        Ring::list(&self.backend).await?.check_complete(&self.backend)
+    }
+
     /// Returns the master keys that [`Self::undo_rotation`] has given up.
     pub async fn undone_keys(&self) -> Result<BTreeSet<MasterKeyName>, StoreError> {
         Ok(Ring::list(&self.backend).await?.undone_keys())

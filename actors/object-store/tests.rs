@@ -315,6 +315,10 @@ async fn spare_keys_outlast_a_rotation_with_the_wrong_file_and_undo_it() {
     let fixture = Fixture::new();
     fixture.node("stale").put("first", data(1)).await.unwrap();
     fixture.node("node").check_keys().await.unwrap();
+    let spare = fixture.path("node/keyring").join(fixture.ring()[0].file_name().unwrap());
+    fs::write(&spare, "").unwrap();
+    fixture.node("node").check_keys().await.unwrap();
+    assert!(!fs::read(spare).unwrap().is_empty());
     KeyFile::add(&fixture.path("key")).unwrap();
     fixture.encrypted().rotate().await.unwrap();
     fixture.node("node").put("second", data(2)).await.unwrap();

@@ -9,6 +9,7 @@ use millpond_core::backup::{
 };
 use millpond_core::entry::BundleMeta;
 use millpond_core::id::{ClusterId, ShardId};
+use millpond_store::StoreErrorKind;
 
 use super::store::{BackupStore, BackupStoreError, ObjectKind};
 
@@ -36,13 +37,17 @@ impl PreviousBackup {
         Ok(Self { manifest: None, lost: LostSegments::default(), damaged: store.damaged().await?, is_ignored: true })
     }
 
-    /// Reads the newest manifest, and checks its segments against a listing of the store.
+    /// Reads the newest manifest, and checks its segments against a listing of the store. Nothing is reused while a data key is lost.
     pub(super) async fn load(
         store: &BackupStore,
         cluster: ClusterId,
         now: i64,
         objects_per_pass: usize,
     ) -> Result<Self, BackupStoreError> {
+        match store.markers().check_ring_complete().await {
+            Err(error) if error.kind() == StoreErrorKind::Key => return Self::ignored(store).await,
+            checked => checked.map_err(BackupStoreError::Request)?,
+        }
         let (mut lost, damaged) = (LostSegments::default(), store.damaged().await?);
         let Some(manifest) = store.newest(cluster).await? else {
             return Ok(Self { manifest: None, lost, damaged, is_ignored: false });

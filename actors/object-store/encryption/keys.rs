@@ -88,6 +88,9 @@ impl Keys {
         if ring.current().is_some() {
             let file = self.read_file().await?;
             self.save_spares(&ring, &file).await;
+            if let Err(error) = ring.check_complete(&self.backend) {
+                tracing::warn!(%error, "a store has lost a data key");
+            }
             if let Some(id) = ring.locked_keys(&file).pop_first() {
                 ring.unwrap(&self.backend, &file, id).await?;
             }
@@ -133,7 +136,13 @@ impl Keys {
 
     /// A failure stops nothing, because uploads are what frees a full disk.
     async fn save_spares(&self, ring: &Ring, file: &KeyFile) {
-        let save = async { ring.save(&self.backend, file, &self.spare_keys().await?).await };
+        let save = async {
+            let spare = self.spare_keys().await?;
+            if self.known().unwrapped.is_empty() {
+                Ring::drop_damaged(&spare, file).await?;
+            }
+            ring.save(&self.backend, file, &spare).await
+        };
         if self.data_dir.is_some()
             && let Err(error) = Box::pin(save).await
         {

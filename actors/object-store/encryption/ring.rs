@@ -136,6 +136,17 @@ impl Ring {
         counts
     }
 
+    /// Fails if a generation has no key. Nothing removes one, and the objects that need it do not show in a listing.
+    pub(crate) fn check_complete(&self, backend: &Backend) -> Result<(), StoreError> {
+        let generations: BTreeSet<_> = self.0.iter().map(|wrapped| wrapped.generation).collect();
+        let Some((lost, _)) = (1..).zip(generations).find(|(expected, found)| expected != found) else { return Ok(()) };
+        Err(StoreError::key(format!(
+            "a data key {lost}-* is not in {RING_DIR}/ of {}, so older objects are unreadable: restore it from a copy of the store or \
+             from a node's data directory",
+            backend.url
+        )))
+    }
+
     /// Returns the master keys of the data keys that were given up.
     pub(crate) fn undone_keys(&self) -> BTreeSet<MasterKeyName> {
         let used = self.data_keys();
@@ -266,6 +277,18 @@ impl Ring {
         Ok(())
     }
 
+    /// Deletes the damaged spare keys, so that they are saved again.
+    pub(crate) async fn drop_damaged(spare: &Backend, file: &KeyFile) -> Result<(), StoreError> {
+        for wrapped in Self::list(spare).await?.0 {
+            if let Some(master) = file.find(wrapped.master.id)
+                && wrapped.read(spare, master).await.is_err_and(|error| error.kind() == StoreErrorKind::Key)
+            {
+                spare.delete(&wrapped.object()).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// See [`Store::undo_rotation`](crate::Store::undo_rotation). Each step leaves a state from which it can be repeated.
     pub(crate) async fn undo(
         &self,
@@ -307,6 +330,6 @@ impl Ring {
             }
             backend.delete(&foreign.object()).await?;
         }
-        Ok(found.len())
+        self.check_complete(backend).map(|()| found.len())
     }
 }

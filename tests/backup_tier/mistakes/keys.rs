@@ -120,6 +120,18 @@ async fn a_node_keeps_the_spare_keys_of_an_idle_store_under_its_current_master_k
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_older_data_key_is_reported_and_the_next_backup_does_not_need_it() {
+    let (source, key) = encrypted().await;
+    let backups = url(&source.path("backups"));
+    source.world.run(&["key", "rotate", "--key-file", &key, "--store", &backups]).await;
+    source.back_up(1, "backups").await;
+    fs::remove_file(files(&source.path("backups/keyring"), "").iter().min().unwrap()).unwrap();
+    assert!(run_failing(&["key", "status", "--store", &backups], &[]).await.contains("a data key 1-*"));
+    let (id, _) = source.back_up(1, "backups").await;
+    source.world.run(&["backup", "verify", &backups, "--backup", &id, "--key-file", &key]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn neither_another_cluster_nor_a_repair_encrypts_the_stores_of_a_cluster_without_a_key() {
     let source = Source::start(1, "1h").await;
     source.back_up(1, "backups").await;

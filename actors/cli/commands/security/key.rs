@@ -126,7 +126,8 @@ async fn status(key_file: Option<&Path>, urls: &[BackupStoreUrl]) -> Result<Exit
     let held: Option<Vec<MasterKeyName>> = key_file.map(KeyFile::read).transpose()?.map(|file| file.names().collect());
     let (mut needed, mut is_complete, mut is_known) = (Vec::new(), true, true);
     for url in urls {
-        let keys = Store::open(url.as_str(), StoreOptions::default())?.master_keys().await?;
+        let store = Store::open(url.as_str(), StoreOptions::default())?;
+        let keys = store.master_keys().await?;
         if keys.is_empty() {
             say!("{url}: not encrypted")?;
             eprintln!(
@@ -141,6 +142,10 @@ async fn status(key_file: Option<&Path>, urls: &[BackupStoreUrl]) -> Result<Exit
             say!("{url}: needs master key {key} for {}{warning}", data_keys(count))?;
             needed.push(key.id);
             is_complete &= !is_lacking;
+        }
+        if let Err(error) = store.check_ring_complete().await {
+            eprintln!("error: {error}");
+            is_complete = false;
         }
         if let Some(key_file) = key_file.filter(|_| is_complete) {
             open(url, key_file)?.verify_keys().await?;
