@@ -171,7 +171,7 @@ const NODE: &[Rule] = &[
     (
         "service",
         "backup context context::messages deletes http::route_table http::server http::web ingest kafka maintenance \
-         peers::call peers::inbound peers::links routes runtime::host runtime::supervision tier::jobs",
+         peers::call peers::inbound peers::links routes runtime::host runtime::supervision stores tier::jobs",
     ),
     (
         "boot::node",
