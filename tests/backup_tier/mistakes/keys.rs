@@ -127,8 +127,10 @@ async fn a_lost_older_data_key_is_reported_and_the_next_backup_does_not_need_it(
     source.back_up(1, "backups").await;
     fs::remove_file(files(&source.path("backups/keyring"), "").iter().min().unwrap()).unwrap();
     assert!(run_failing(&["key", "status", "--store", &backups], &[]).await.contains("a data key 1-*"));
-    let (id, _) = source.back_up(1, "backups").await;
-    source.world.run(&["backup", "verify", &backups, "--backup", &id, "--key-file", &key]).await;
+    let target = TestCluster::start(1, "").await;
+    source.back_up(1, "backups").await;
+    run_ok(&["restore", "--from", &backups, "--to", &target.url(1), "--key-file", &key], &[]).await;
+    assert_eq!(records_of(&target, "api").await.len(), 4 * EACH);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
