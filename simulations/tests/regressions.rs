@@ -431,3 +431,12 @@ fn a_wiped_node_joins_after_its_configured_peers_are_lost() {
 fn a_wiped_node_joins_through_members_that_it_has_never_heard_of() {
     assert_plan_passes("only-unknown-members.json");
 }
+
+/// Bug (seed 9559385): a confirmed addition never ended. A voter was dead and the new replica's node was wiped, so the promotion would
+/// have cost the majority. The move kept the dead voter from being replaced.
+///
+/// Fix: such a move ends without the promotion, and the planner does not count the lost replica as a voter.
+#[test]
+fn an_addition_ends_when_its_replica_is_lost_beside_a_dead_voter() {
+    assert_plan_passes("added-replica-lost.json");
+}

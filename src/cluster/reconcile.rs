@@ -12,6 +12,9 @@
 //! no matter which leader acts on which state in which order. Removing them one at a time, the dead one first, keeps a responsive majority
 //! at each step, provided there was one at the start.
 //!
+//! A confirmed addition stalls likewise if a voter is dead and the new replica's data directory is lost. It ends without the promotion. That
+//! replica never votes again, so it does not matter whether a stale leader still promotes it, and the planner replaces it like any lost one.
+//!
 //! This module does not execute membership changes or collect the state of groups.
 
 use std::collections::BTreeSet;
@@ -165,6 +168,9 @@ impl ClusterState {
         let has_quorum = group.has_quorum_after(joining, gone.as_slice());
         if active_move.confirmed {
             let is_stalled = !has_quorum && !group.members.is_joint();
+            if is_stalled && gone.is_none() && joining.is_some_and(|replica| self.lost().contains(&replica)) {
+                return Some(ClusterCommand::EndMove { id });
+            }
             let dead = if is_stalled { self.blocking_dead_node(group, active_move, is_dead) } else { None };
             return dead.map(|remove| ClusterCommand::WidenMove { id, remove });
         }

@@ -46,6 +46,8 @@ pub struct ShardView {
     pub bytes: u64,
     /// The replicas that are responsive.
     pub live: BTreeSet<ReplicaId>,
+    /// The lost replicas that are no voters. One that was lost before its promotion is still in the placement.
+    pub lost_non_voters: BTreeSet<ReplicaId>,
     /// The followers that are not caught up.
     pub lagging: BTreeSet<ReplicaId>,
     /// The replicas that have crashed too often and are no longer restarted.
@@ -300,7 +302,9 @@ impl<'a> MovePlanBuilder<'a> {
     /// Returns the number of live voters beyond a majority, or `None` if there is no live majority.
     pub(super) fn spare_voters(&self, placement: &ShardPlacement) -> Option<usize> {
         let live = placement.replicas.values().filter(|replica| self.is_live(placement.shard, **replica)).count();
-        live.checked_sub(placement.replicas.len() / 2 + 1)
+        let view = self.observed.shards.get(&placement.shard)?;
+        let votes = |replica: &&ReplicaId| !view.lost_non_voters.contains(*replica);
+        live.checked_sub(placement.replicas.values().filter(votes).count() / 2 + 1)
     }
 
     /// Returns whether every replica of a shard is live.

@@ -137,7 +137,7 @@ impl ClusterModel {
             let live = self.live(shard);
             let leader = placement.replicas.iter().find(|(_, replica)| live.contains(replica)).map(|(node, _)| *node);
             let bytes = self.bytes.get(&shard).copied().unwrap_or_default();
-            (shard, ShardView { leader, bytes, live, lagging: BTreeSet::new(), given_up: self.given_up.clone() })
+            (shard, ShardView { leader, bytes, live, given_up: self.given_up.clone(), ..ShardView::default() })
         };
         ObservedClusterState {
             nodes: self.cluster.members().iter().map(view).collect(),

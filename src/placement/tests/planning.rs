@@ -76,6 +76,7 @@ impl PlannerFixture {
                 leader: live.keys().next().map(|node| **node),
                 bytes: self.bytes.get(&placement.shard).copied().unwrap_or_default(),
                 live: live.into_values().copied().collect(),
+                lost_non_voters: BTreeSet::new(),
                 lagging: self.lagging.clone(),
                 given_up: self.given_up.clone(),
             };

@@ -138,7 +138,9 @@ impl<'a> MovePlanner<'a> {
         let view = |(shard, led): (ShardId, &LeaderReport)| {
             let leader = self.cluster.replica_locations(shard).get(&led.leader).copied();
             let lagging = led.peers.iter().filter(|peer| !peer.caught_up).map(|peer| peer.replica).collect();
-            (shard, ShardView { leader, bytes: led.bytes, live: led.live(), lagging, given_up: given_up(shard) })
+            let lost_non_voters = self.cluster.lost().iter().copied().filter(|id| !led.members.is_voter(*id)).collect();
+            let (bytes, live) = (led.bytes, led.live());
+            (shard, ShardView { leader, bytes, live, lost_non_voters, lagging, given_up: given_up(shard) })
         };
         self.leader_reports().into_iter().map(view).collect()
     }
