@@ -70,6 +70,9 @@ pub struct RestoreProgress {
     /// The target's strategy, which must not change either. The target sets this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub routing: Option<ShardRoutingStrategy>,
+    /// Set until the target has searched the old tier for delete requests. Holds the ids of those that it must not take from there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaits_tier: Option<BTreeSet<String>>,
 }
 
 /// Its name is the backup's id.
@@ -148,9 +151,10 @@ impl RestoreOrigin {
         url.rsplit('/').next() == own.as_deref()
     }
 
-    fn clusters(self) -> impl Iterator<Item = ClusterId> {
+    /// Returns the backup's cluster, then its ancestors.
+    pub fn clusters(self) -> impl Iterator<Item = ClusterId> {
         let earlier = self.history.unwrap_or_default().ancestors.into_iter();
-        earlier.filter_map(|id| u128::from_str_radix(&id, 16).ok()).chain([self.cluster]).map(ClusterId)
+        [self.cluster].into_iter().chain(earlier.filter_map(|id| u128::from_str_radix(&id, 16).ok())).map(ClusterId)
     }
 }
 
@@ -181,6 +185,12 @@ pub struct SourceTier {
 }
 
 impl SourceTier {
+    /// Returns the store's URL, if it may be an empty mount point.
+    #[must_use]
+    pub fn unused_share(&self) -> Option<&str> {
+        self.unused_url.as_deref().filter(|url| url.starts_with("file:"))
+    }
+
     pub fn all_deletes(&self) -> impl Iterator<Item = &SavedDelete> {
         self.deletes.iter().flatten().chain(&self.deletes_of_relatives)
     }

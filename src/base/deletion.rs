@@ -103,6 +103,16 @@ impl DeleteRequest {
         Self { erase_at, renewed: Some(renewed), ..self }
     }
 
+    /// Makes the grace period last until an operator confirms or cancels the request.
+    #[must_use]
+    pub fn hold(self) -> Self {
+        Self { erase_at: i64::MAX, ..self }
+    }
+
+    pub fn is_held(&self) -> bool {
+        self.erase_at == i64::MAX
+    }
+
     pub fn grace_start(&self) -> i64 {
         self.renewed.unwrap_or(self.created)
     }

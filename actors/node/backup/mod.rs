@@ -22,7 +22,7 @@ mod run;
 pub(crate) mod saver;
 pub mod seal;
 pub mod service;
-mod source_tier;
+pub(crate) mod source_tier;
 pub mod store;
 #[cfg(test)]
 mod tests;

@@ -13,7 +13,7 @@ use crate::stores::ownership::marked_tiers;
 use crate::tier::descriptions::described;
 
 /// Does not fail, because a restore is needed most when the tier is lost. `family` is the backup's cluster, then its ancestors.
-pub(super) async fn find(context: &NodeContext, family: &[ClusterId]) -> SourceTier {
+pub(crate) async fn find(context: &NodeContext, family: &[ClusterId]) -> SourceTier {
     let mut found = SourceTier::default();
     if let Some(family) = family.split_first().filter(|_| context.tier.url().is_some()) {
         let search = context.tier.unless_silent(2 * limits::TIER_SILENCE_MAX, search_tier(context, family, &mut found));

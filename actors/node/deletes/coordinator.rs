@@ -118,6 +118,7 @@ impl Coordinator {
     fn retain_due(&mut self, worker: &Worker, open: &mut Vec<Versioned<DeleteRequest>>, now: i64) {
         let (time, grace) = (worker.context().state.time(), worker.context().config().cluster.deletes.grace.0);
         let (watched, earlier) = (time.without_jumps(now), std::mem::take(&mut self.hidden_since));
+        open.retain(|request| !request.value.is_held());
         open.retain(|request| {
             if !is_hidden(request) {
                 return true;

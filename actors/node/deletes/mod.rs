@@ -2,6 +2,7 @@
 
 pub(crate) mod coordinator;
 pub(crate) mod eraser;
+pub(crate) mod missed;
 pub(crate) mod purger;
 pub mod requests;
 pub(crate) mod rewrite;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures_util::future::join;
 use millpond_core::backup::SavedDelete;
 use millpond_core::cluster::{
-    ClusterCommand, ClusterCommandError, ClusterState, Recovery, StorageReports, UndecodableObject,
+    ClusterCommand, ClusterCommandError, ClusterState, Recovery, StorageReports, UndecodableObject, Versioned,
 };
 use millpond_core::deletion::{DeleteRequest, DeleteSelection, DeleteStage, OriginalEnds};
 use millpond_core::id::{ClusterVersion, RaftIndex};
@@ -129,6 +129,21 @@ impl StorageHandle {
         Ok(())
     }
 
+    /// Hides the records of another cluster's request, without erasing them.
+    pub(super) async fn hold_delete(&self, saved: SavedDelete) -> Result<(), DeleteError> {
+        self.inherit_delete(SavedDelete { request: saved.request.hold(), ..saved }).await
+    }
+
+    /// Starts the grace period of a held request. Does nothing to another.
+    pub(super) async fn confirm_delete(&self, request: &Versioned<DeleteRequest>) -> Result<(), DeleteError> {
+        if request.value.is_held() {
+            let confirmed = request.replace(&self.with_new_times(request.value.clone()));
+            let unconfirmed = |why| DeleteError::Unconfirmed { id: request.name.clone(), why };
+            change_catalogue(&self.context, confirmed).await.map_err(|error| unconfirmed(error.to_string()))?;
+        }
+        Ok(())
+    }
+
     async fn inherit_delete(&self, saved: SavedDelete) -> Result<(), DeleteError> {
         let SavedDelete { id, request, .. } = saved;
         let Some(mut selection) = request.selection().cloned() else { return Ok(()) };
@@ -141,10 +156,15 @@ impl StorageHandle {
             let ends = std::mem::replace(&mut selection.ends, ends);
             selection.original.get_or_insert(OriginalEnds { until: self.now(), ends });
         }
-        let (erase_at, deadline) = self.times_from(self.now());
-        let (renewed, stage) = (Some(self.now()), DeleteStage::Hidden(selection));
-        let request = DeleteRequest { erase_at, renewed, deadline, stage, ..request };
-        self.add(&id, &request).await.map(drop)
+        let is_held = request.is_held();
+        let request = self.with_new_times(DeleteRequest { stage: DeleteStage::Hidden(selection), ..request });
+        self.add(&id, &if is_held { request.hold() } else { request }).await.map(drop)
+    }
+
+    fn with_new_times(&self, request: DeleteRequest) -> DeleteRequest {
+        let now = self.now();
+        let (erase_at, deadline) = self.times_from(now);
+        DeleteRequest { erase_at, renewed: Some(now), deadline, ..request }
     }
 
     /// Returns the end of the grace period and the deadline.

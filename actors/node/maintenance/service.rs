@@ -5,6 +5,7 @@ use super::report::{GetStorageReport, ProbeTier};
 use super::{SUPERVISOR, StorageHandle, metrics};
 use crate::deletes::coordinator::Coordinator;
 use crate::deletes::eraser::Eraser;
+use crate::deletes::missed::MissedDeletes;
 use crate::deletes::purger::Purger;
 use crate::peers::call::serve_either;
 use crate::peers::links::RpcMethod;
@@ -33,6 +34,7 @@ fn children(storage: &StorageHandle) -> Vec<ChildSpec> {
         spec::<Purger>(storage, "purger"),
         spec::<Coordinator>(storage, "deletes"),
         spec::<Watcher>(storage, "watcher"),
+        spec::<MissedDeletes>(storage, "missed-deletes"),
     ];
     if storage.context.config().node.encryption.key_file.is_some() {
         jobs.push(spec::<SpareKeys>(storage, "keys"));

@@ -85,6 +85,11 @@ impl Listing {
     /// Returns the percentage, of which erasing and purging each count for half, and the unfinished steps.
     fn progress(&self, Versioned { version, value: request, .. }: &Versioned<DeleteRequest>) -> (u8, Vec<String>) {
         let (base, ErasureProgress { done, mut waiting }) = match request.stage {
+            DeleteStage::Hidden(_) if request.is_held() => {
+                let step =
+                    "a restore has missed this request; run `millpond delete confirm` or `millpond delete cancel`";
+                return (0, vec![step.to_owned()]);
+            }
             DeleteStage::Hidden(_) if self.now < request.erase_at => {
                 let is_missing = self.is_published && self.reports.values().all(|report| report.described < *version);
                 let step = "this cluster has not published the request to the tier yet, so an attachment may miss it";

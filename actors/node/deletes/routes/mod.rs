@@ -33,6 +33,7 @@ pub fn routes(storage: StorageHandle) -> Routes {
         .route(&[Method::POST, Method::PUT], LOKI_PATH, RequiredAccess::DELETE, create)
         .route(&[Method::DELETE], LOKI_PATH, RequiredAccess::DELETE, cancel)
         .get("/api/v1/deletes", RequiredAccess::DELETE, list::native)
+        .post("/api/v1/deletes/confirm", RequiredAccess::DELETE, confirm)
         .build()
 }
 
@@ -84,8 +85,6 @@ async fn create(storage: StorageHandle, request: Request) -> Result<Response, Re
 async fn cancel(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
     let (visibility, params) = (Visibility::of(&request)?, RequestParams::from_query(request.uri().query())?);
     let id = params.get("request_id").ok_or_else(|| RequestError::bad_request("`request_id` is required"))?;
-    // An unknown ID is not repeated in the error, because it may be a misplaced query.
-    let unknown = || RequestError::new(StatusCode::NOT_FOUND, "there is no delete request with this ID");
     let cluster = storage.current_cluster().await?;
     let found = visibility.requests(&cluster, Some(id))?.pop().ok_or_else(unknown)?.value;
     let delivery = storage.cancel_delete(id, |request| visibility.includes(request)).await.map_err(|error| {
@@ -97,6 +96,20 @@ async fn cancel(storage: StorageHandle, request: Request) -> Result<Response, Re
     let what = describe(&found.tenant, found.start, found.end);
     tracing::info!(name: "delete_cancelled", id, records = what, "delete request cancelled");
     Ok(audited(changed(delivery), format!("cancel delete request {id} for {what}")))
+}
+
+async fn confirm(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
+    let (visibility, params) = (Visibility::of(&request)?, RequestParams::from_query(request.uri().query())?);
+    let id = params.get("id").ok_or_else(|| RequestError::bad_request("`id` is required"))?;
+    let found = visibility.requests(&*storage.current_cluster().await?, Some(id))?.pop().ok_or_else(unknown)?;
+    storage.confirm_delete(&found).await?;
+    let what = describe(&found.value.tenant, found.value.start, found.value.end);
+    Ok(audited(StatusCode::NO_CONTENT.into_response(), format!("confirm delete request {id} for {what}")))
+}
+
+/// An unknown ID is not repeated in the error, because it may be a misplaced query.
+fn unknown() -> RequestError {
+    RequestError::new(StatusCode::NOT_FOUND, "there is no delete request with this ID")
 }
 
 fn changed(delivery: StoreDelivery) -> Response {

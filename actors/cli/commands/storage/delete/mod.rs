@@ -36,7 +36,12 @@ pub(crate) struct Args {
 enum Command {
     List(requests::ListArgs),
     Status(requests::StatusArgs),
-    Cancel(requests::CancelArgs),
+    /// Cancel a request during its grace period, which restores its records
+    #[command(after_help = "Example:\n  millpond delete cancel 3f9c2a7be0d14c55")]
+    Cancel(requests::ChangeArgs),
+    /// Start the grace period of a request that a restore has missed. Until then, it only hides its records
+    #[command(after_help = "Example:\n  millpond delete confirm 3f9c2a7be0d14c55")]
+    Confirm(requests::ChangeArgs),
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
@@ -45,6 +50,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Some(Command::List(args)) => requests::list(&args).await?,
         Some(Command::Status(args)) => requests::status(&args).await?,
         Some(Command::Cancel(args)) => requests::cancel(&args).await?,
+        Some(Command::Confirm(args)) => requests::confirm(&args).await?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,4 +1,4 @@
-//! `millpond delete list`, `status` and `cancel`.
+//! `millpond delete list`, `status`, `cancel` and `confirm`.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::client::{DELETE_PATH, DeleteClient};
 use crate::cluster::admin::{ClusterChangeProgress, print_result, wait};
-use crate::commands::{TenantScopedNodesArgs, TextStyle};
+use crate::commands::{TenantScopedNodesArgs, TextStyle, url_query};
 use crate::output::escape::escaped;
 use crate::output::table::Table;
 
@@ -56,11 +56,9 @@ pub(super) struct StatusArgs {
     json: bool,
 }
 
-/// Cancel a request during its grace period, which restores its records
 #[derive(Args, Debug)]
 #[command(mut_arg("tenant", |tenant| tenant.help(TENANT_HELP)))]
-#[command(after_help = "Example:\n  millpond delete cancel 3f9c2a7be0d14c55")]
-pub(super) struct CancelArgs {
+pub(super) struct ChangeArgs {
     /// ID of the request
     id: String,
     #[command(flatten)]
@@ -120,10 +118,17 @@ pub(super) async fn status(args: &StatusArgs) -> Result<()> {
     print_result(args.json, &value, &describe(request, backups_error.as_deref(), &former_tiers, TextStyle::stdout()))
 }
 
-pub(super) async fn cancel(args: &CancelArgs) -> Result<()> {
+pub(super) async fn cancel(args: &ChangeArgs) -> Result<()> {
     DeleteClient::new(&args.nodes)?.send(Method::DELETE, DELETE_PATH, &[("request_id", &args.id)]).await?;
     let message = format!("cancelled delete request {}; it no longer hides any records", args.id);
     print_result(args.json, &json!({ "id": args.id, "cancelled": true }), &message)
+}
+
+pub(super) async fn confirm(args: &ChangeArgs) -> Result<()> {
+    let path = format!("/api/v1/deletes/confirm{}", url_query(&[("id", &args.id)]));
+    DeleteClient::new(&args.nodes)?.send(Method::POST, &path, &[]).await?;
+    let message = format!("confirmed delete request {}; its records are erased after the grace period", args.id);
+    print_result(args.json, &json!({ "id": args.id, "confirmed": true }), &message)
 }
 
 fn stage(request: &DeleteReport) -> String {

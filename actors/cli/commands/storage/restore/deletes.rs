@@ -87,7 +87,7 @@ impl<'a> Requests<'a> {
     pub(super) fn warn_of_tier(&self, url: &BackupStoreUrl) {
         let history = self.manifest.history.as_ref();
         let used_tier = history.and_then(|history| history.used_tier.as_ref());
-        if let Some(unused) = self.tier.unused_url.as_ref().filter(|url| url.starts_with("file:")) {
+        if let Some(unused) = self.tier.unused_share() {
             let (is_held, unused) = (history.is_some_and(|history| history.used_share(unused)), escaped(unused));
             eprintln!(
                 "warning: the tier {unused} has nothing of the backup's cluster; if it is a share, mount it and run this command again"
@@ -102,7 +102,7 @@ impl<'a> Requests<'a> {
         if self.tier.is_partial {
             eprintln!(
                 "warning: the cluster cannot read all of its tier, which may have delete requests that the store has missed. Once it can, \
-                 run this command again, which names them"
+                 it hides their records, and `millpond status` names them"
             );
         }
         let why = if is_copy {
@@ -238,6 +238,12 @@ impl<'a> Requests<'a> {
         Ok((ids, saved.iter().map(|saved| saved.deletion().map(Arc::new)).collect::<Result<_, _>>()?))
     }
 
+    /// If the target must search its tier again, returns the ids of the requests that the restore has seen and does not apply.
+    pub(super) fn awaits_tier(&self, applied: &BTreeSet<String>) -> Option<BTreeSet<String>> {
+        let seen = self.ids().into_iter().chain(self.tier.all_deletes().map(|saved| saved.id.clone()));
+        (self.tier.is_partial || self.tier.deletes.is_none()).then(|| seen.filter(|id| !applied.contains(id)).collect())
+    }
+
     pub(super) fn ids(&self) -> BTreeSet<String> {
         let all = [&self.source, &self.relatives, &self.saved_by_target, &self.target];
         all.into_iter().flatten().map(|saved| saved.id.clone()).collect()
@@ -255,7 +261,11 @@ impl<'a> Requests<'a> {
         let own: Vec<_> =
             self.source.iter().filter(|saved| self.manifest.may_hold(saved)).chain(&self.target).collect();
         let is_other = |other: &&SavedDelete| own.iter().copied().chain(ignored).all(|known| known.id != other.id);
-        let describe = |saved: &SavedDelete| (!progress.deletes.contains(&saved.id)).then(|| saved.summary());
+        let is_taken_over =
+            |id: &String| self.target.iter().any(|own| own.id == *id && own.request.renewed > Some(progress.updated));
+        let describe = |saved: &SavedDelete| {
+            (!progress.deletes.contains(&saved.id) && !is_taken_over(&saved.id)).then(|| saved.summary())
+        };
         let mut lines: Vec<_> = own.iter().copied().filter_map(describe).collect();
         let others: Vec<_> = self.relatives.iter().filter(is_other).filter_map(describe).collect();
         if !others.is_empty() {

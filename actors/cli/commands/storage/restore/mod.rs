@@ -156,7 +156,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         None => {
             let drops_by_size = !args.other_retention && report.retention.is_some_and(|it| it.bytes.is_some());
             let origin = RestoreOrigin::new(&manifest, args.from.to_string());
-            RestoreProgress { deletes: ids.clone(), ..target.begin(&store, origin, args.merge, drops_by_size).await? }
+            let begun = target.begin(&store, origin, args.merge, drops_by_size).await?;
+            RestoreProgress { deletes: ids.clone(), awaits_tier: requests.awaits_tier(&ids), ..begun }
         }
     };
     if !progress.finished {
