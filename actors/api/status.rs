@@ -90,7 +90,7 @@ pub struct PendingDeletesReport {
     pub pending: usize,
     /// The number of those whose deadline has passed.
     pub overdue: usize,
-    /// The reason why the node cannot read the requests, or pass inherited ones on to a backup store.
+    /// The reason why the node cannot read the requests, or pass inherited ones on to a backup store, or what a restore has missed.
     pub error: Option<String>,
 }
 

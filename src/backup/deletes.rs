@@ -153,9 +153,15 @@ impl SavedDelete {
 
     /// Returns the request as it applies to the backups of another cluster, where the same records have other offsets.
     #[must_use]
-    pub fn at_any_offset(mut self) -> Self {
+    pub fn at_any_offset(self) -> Self {
+        self.below(vec![u64::MAX; SHARDS_MAX as usize])
+    }
+
+    /// Returns the request for the records below each shard's offset in `ends`.
+    #[must_use]
+    pub fn below(mut self, ends: Vec<u64>) -> Self {
         if let DeleteStage::Hidden(selection) | DeleteStage::Erasing { selection, .. } = &mut self.request.stage {
-            selection.ends = vec![u64::MAX; SHARDS_MAX as usize];
+            selection.ends = ends;
         }
         self
     }

@@ -73,6 +73,9 @@ pub struct RestoreProgress {
     /// Set until the target has searched the old tier for delete requests. Holds the ids of those that it must not take from there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaits_tier: Option<BTreeSet<String>>,
+    /// The finished requests that this search has found, whose queries are gone, and when it found each.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub lost_deletes: BTreeMap<String, i64>,
 }
 
 /// Its name is the backup's id.

@@ -1,56 +1,76 @@
 //! `storage/missed-deletes`: repeats the search of a restore that could not read the old tier, and holds the delete requests that only
 //! the tier has. They may have been cancelled, or be a copy's, so nothing is erased until the operator confirms them.
 
-use millpond_core::backup::{RestoreProgress, SavedDelete};
+use std::time::Duration;
+
+use millpond_core::backup::RestoreProgress;
 use millpond_core::cluster::Versioned;
 use millpond_core::id::ShardId;
+use millpond_core::kafka::offset_base::RepeatedOffsets;
+use millpond_core::limits::{TIER_OWNER_INTERVAL, TIER_OWNER_RETRY};
 use millpond_core::recovery::foreign_deletes;
+use tokio::time::Instant;
 
 use crate::backup::source_tier;
 use crate::maintenance::job::{Backoff, Job, JobError, Worker};
 use crate::metadata::catalogue::change_catalogue;
-use crate::stores::ownership::Ownership;
 
 #[derive(Debug, Default)]
-pub(crate) struct MissedDeletes(Backoff);
+pub(crate) struct MissedDeletes {
+    backoff: Backoff,
+    next_search: Option<Instant>,
+}
 
 impl Job for MissedDeletes {
     async fn run(&mut self, worker: &Worker) -> bool {
-        if worker.leads(ShardId::METADATA) && worker.context().tier.url().is_some() && self.0.is_due() {
-            let mut outcome = Ok(());
+        let is_due = self.backoff.is_due() && self.next_search <= Some(Instant::now());
+        if is_due && worker.leads(ShardId::METADATA) && worker.context().tier.url().is_some() {
+            let mut pauses = Vec::new();
             for restore in worker.context().state.cluster().current().catalogue().all().unwrap_or_default() {
-                outcome = search(worker, restore).await.and(outcome);
+                pauses.extend(search(worker, restore).await.transpose());
             }
-            self.0.record("look for delete requests that a restore has missed", ShardId::METADATA, &outcome);
+            let pauses: Result<Vec<_>, _> = pauses.into_iter().collect();
+            self.backoff.record("look for delete requests that a restore has missed", ShardId::METADATA, &pauses);
+            self.next_search = pauses.into_iter().flatten().min().map(|pause| Instant::now() + pause);
         }
         false
     }
 }
 
-async fn search(worker: &Worker, restore: Versioned<RestoreProgress>) -> Result<(), JobError> {
-    let RestoreProgress { finished: true, origin: Some(origin), awaits_tier: Some(seen), updated, .. } = &restore.value
+/// Takes over one request and records that, so that a cancellation lasts. Returns the pause before the next search, if one is needed.
+async fn search(worker: &Worker, restore: Versioned<RestoreProgress>) -> Result<Option<Duration>, JobError> {
+    let (context, mut progress) = (worker.context(), restore.value.clone());
+    let RestoreProgress {
+        finished: true, origin: Some(origin), awaits_tier: Some(seen), updated, lost_deletes, ..
+    } = &mut progress
     else {
-        return Ok(());
+        return Ok(None);
     };
-    let (context, mut seen) = (worker.context(), seen.clone());
-    // An empty directory may be a mount point until the cluster has claimed it.
-    let is_unclaimed = Ownership::of_tier(context).is_unclaimed();
     let tier = source_tier::find(context, &origin.clone().clusters().collect::<Vec<_>>()).await;
-    let is_new = |saved: &&SavedDelete| saved.request.created <= *updated && seen.insert(saved.id.clone());
-    let new = tier.all_deletes().filter(is_new).cloned().collect();
-    for missed in foreign_deletes(context.state.cluster().current().catalogue(), new).map_err(JobError::failed)? {
-        let id = missed.id.clone();
-        if missed.request.selection().is_some() {
-            worker.storage.hold_delete(missed.at_any_offset()).await.map_err(JobError::failed)?;
-            tracing::warn!(id, "holding a delete request that the restore has missed; confirm or cancel it");
-        } else if missed.request.created > origin.began {
-            tracing::warn!(id, "the restore has missed a delete request whose query is gone; repeat it");
+    let cluster = context.state.cluster().current();
+    let new = tier.all_deletes().filter(|it| it.request.created <= *updated && !seen.contains(&it.id));
+    let new = new.filter(|it| it.request.selection().is_some() || it.request.created > origin.began);
+    match foreign_deletes(cluster.catalogue(), new.cloned().collect()).map_err(JobError::failed)?.pop() {
+        Some(missed) => {
+            let id = missed.id.clone();
+            if missed.request.selection().is_some() {
+                // Records that have arrived since the restore are not the request's.
+                let RepeatedOffsets(ends) = RepeatedOffsets::of(cluster.catalogue()).map_err(JobError::failed)?;
+                let ends = ends.filter(|ends| !ends.is_empty());
+                let missed = if let Some(ends) = ends { missed.below(ends) } else { missed.at_any_offset() };
+                worker.storage.hold_delete(missed).await.map_err(JobError::failed)?;
+            } else {
+                lost_deletes.insert(id.clone(), context.now());
+            }
+            tracing::warn!(id, "a restore has missed a delete request; see `millpond status`");
+            seen.insert(id);
         }
+        None if tier.is_partial => return Err(JobError::failed("a part of the tier cannot be read")),
+        // The old tier may yet be mounted or copied here.
+        None if tier.unused_share().is_some() => return Ok(Some(TIER_OWNER_RETRY)),
+        None if tier.deletes.is_none() => return Ok(Some(TIER_OWNER_INTERVAL)),
+        None => progress.awaits_tier = None,
     }
-    let awaits_tier = (tier.is_partial || is_unclaimed && tier.unused_share().is_some()).then_some(seen);
-    if awaits_tier != restore.value.awaits_tier {
-        let searched = restore.replace(&RestoreProgress { awaits_tier, ..restore.value.clone() });
-        change_catalogue(context, searched).await.map_err(JobError::failed)?;
-    }
-    if tier.is_partial { Err(JobError::failed("a part of the tier cannot be read")) } else { Ok(()) }
+    change_catalogue(context, restore.replace(&progress)).await.map_err(JobError::failed)?;
+    Ok(Some(Duration::ZERO))
 }

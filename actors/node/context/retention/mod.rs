@@ -9,7 +9,6 @@ use millpond_api::config::{ConfigProblem, ProblemEffect, ProblemSubject};
 use millpond_api::replicas::ReplicaPhase;
 use millpond_core::backup::RestoreProgress;
 use millpond_core::config::{ByteSize, ConfigDuration, RetentionSettings};
-use millpond_core::deletion::DeleteRequest;
 use millpond_core::entry::SegmentMeta;
 use millpond_core::id::{ClusterVersion, NodeId, Offset, ShardId};
 use millpond_core::limits;
@@ -176,15 +175,7 @@ impl NodeContext {
             let problem = format!("the restore of backup {backup} is unfinished, so some of its records are missing");
             warning(problem, format!("Unless it is running, resume it with `millpond restore --backup {backup}`."))
         };
-        let requests = self.state.cluster().current().catalogue().all::<DeleteRequest>().unwrap_or_default();
-        let held = requests.into_iter().filter(|request| request.value.is_held()).map(|request| {
-            let id = request.name;
-            warning(
-                format!("a restore has missed delete request {id}, whose records are now hidden but not erased"),
-                format!("Run `millpond delete confirm {id}`. If it was cancelled or a copy made it, run `millpond delete cancel {id}`."),
-            )
-        });
-        self.unfinished_restores().map(describe).chain(held)
+        self.unfinished_restores().map(describe)
     }
 
     /// Gives an upper bound, because the exact number would take a scan of the segments.

@@ -127,7 +127,7 @@ pub(super) async fn cancel(args: &ChangeArgs) -> Result<()> {
 pub(super) async fn confirm(args: &ChangeArgs) -> Result<()> {
     let path = format!("/api/v1/deletes/confirm{}", url_query(&[("id", &args.id)]));
     DeleteClient::new(&args.nodes)?.send(Method::POST, &path, &[]).await?;
-    let message = format!("confirmed delete request {}; its records are erased after the grace period", args.id);
+    let message = format!("confirmed delete request {0}; `millpond delete status {0}` shows its progress", args.id);
     print_result(args.json, &json!({ "id": args.id, "confirmed": true }), &message)
 }
 

@@ -77,8 +77,9 @@ impl<'a> Requests<'a> {
         // Only this backup is asked, because any other may be a copy's.
         let (horizon, is_finished) =
             (manifest.horizon(), |id: &String| manifest.history.iter().any(|it| it.inherited_deletes.contains(id)));
-        let disowned = source
-            .extract_if(.., |saved| manifest.deletes.is_some() && horizon.disowns(saved) && !is_finished(&saved.id));
+        let disowned = source.extract_if(.., |saved| {
+            (saved.request.is_held() || manifest.deletes.is_some() && horizon.disowns(saved)) && !is_finished(&saved.id)
+        });
         relatives.extend(disowned.map(|saved| saved.for_backup(manifest.ended)));
         Ok(Self { manifest, source, relatives, saved_by_target, target: listed, tier })
     }
