@@ -158,9 +158,15 @@ impl Store {
         self.keys.undo(accepts_loss).await
     }
 
-    /// Fails with a key error if the ring has lost an older data key. This needs no key file.
+    /// Fails with a key error if the ring has lost an older data key. Noticing a damaged one needs the key file.
     pub async fn check_ring_complete(&self) -> Result<(), StoreError> {
-        Ring::list(&self.backend).await?.check_complete(&self.backend)
+        Ring::list(&self.backend).await?.check_complete(&self.backend)?;
+        if self.keys.has_file() { self.verify_keys().await.map(drop) } else { Ok(()) }
+    }
+
+    /// Returns true if the store is encrypted, and the key file unwraps its current data key.
+    pub async fn is_unlocked(&self) -> bool {
+        matches!(self.keys.current().await, Ok(Some(_)))
     }
 
     /// Returns the master keys that [`Self::undo_rotation`] has given up.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use millpond_core::backup::{
@@ -250,7 +251,14 @@ impl BackupStore {
     }
 
     async fn manifest_in(&self, dir: &str, id: &str) -> Result<BackupManifest, BackupStoreError> {
-        let bytes = self.get(dir, &format!("{id}.json")).await?;
+        let bytes = match self.get(dir, &format!("{id}.json")).await {
+            // One lost data key must not stop the work on the other backups.
+            Err(BackupStoreError::Key(error)) if self.objects.is_unlocked().boxed().await => {
+                let damage = BackupError::Damaged { name: format!("{dir}/{id}.json"), what: error.to_string() };
+                return Err(self.content_error(damage));
+            }
+            read => read?,
+        };
         BackupManifest::decode(id, &bytes).map_err(|error| self.content_error(error))
     }
 

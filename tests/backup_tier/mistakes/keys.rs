@@ -120,17 +120,23 @@ async fn a_node_keeps_the_spare_keys_of_an_idle_store_under_its_current_master_k
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_older_data_key_is_reported_and_the_next_backup_does_not_need_it() {
-    let (source, key) = encrypted().await;
-    let backups = url(&source.path("backups"));
-    source.world.run(&["key", "rotate", "--key-file", &key, "--store", &backups]).await;
-    source.back_up(1, "backups").await;
-    fs::remove_file(files(&source.path("backups/keyring"), "").iter().min().unwrap()).unwrap();
-    assert!(run_failing(&["key", "status", "--store", &backups], &[]).await.contains("a data key 1-*"));
-    let target = TestCluster::start(1, "").await;
-    source.back_up(1, "backups").await;
-    run_ok(&["restore", "--from", &backups, "--to", &target.url(1), "--key-file", &key], &[]).await;
-    assert_eq!(records_of(&target, "api").await.len(), 4 * EACH);
+async fn a_lost_or_damaged_older_data_key_is_reported_and_stops_neither_backups_nor_deletes() {
+    for is_lost in [true, false] {
+        let (source, key) = encrypted().await;
+        let backups = url(&source.path("backups"));
+        source.world.run(&["key", "rotate", "--key-file", &key, "--store", &backups]).await;
+        source.back_up(1, "backups").await;
+        let older = files(&source.path("backups/keyring"), "").into_iter().min().unwrap();
+        if is_lost { fs::remove_file(older) } else { fs::write(older, "") }.unwrap();
+        let report = run_failing(&["key", "status", "--key-file", &key, "--store", &backups], &[]).await;
+        assert!(report.contains(if is_lost { "a data key 1-*" } else { "is damaged" }), "{report}");
+        let target = TestCluster::start(1, "").await;
+        source.back_up(1, "backups").await;
+        source.delete_marked().await;
+        source.wait_for_saved_requests(1).await;
+        run_ok(&["restore", "--from", &backups, "--to", &target.url(1), "--key-file", &key], &[]).await;
+        assert_eq!(records_of(&target, "api").await.len(), EACH);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

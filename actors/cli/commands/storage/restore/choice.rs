@@ -35,7 +35,7 @@ pub(crate) async fn unambiguous(
                 with_records.extend(earlier.map(|earlier| (earlier.cluster(), earlier)));
             }
             Err(BackupStoreError::Missing { .. }) => {}
-            Err(error @ (BackupStoreError::Content { .. } | BackupStoreError::Key(_))) => {
+            Err(error @ BackupStoreError::Content { .. }) => {
                 eprintln!("warning: {error}");
                 unreadable = Some(id);
             }
