@@ -440,3 +440,12 @@ fn a_wiped_node_joins_through_members_that_it_has_never_heard_of() {
 fn an_addition_ends_when_its_replica_is_lost_beside_a_dead_voter() {
     assert_plan_passes("added-replica-lost.json");
 }
+
+/// Bug (seed 15836196): a drain was confirmed while another voter was silent, just after the new replica's node had died. It could
+/// neither finish nor be cancelled, and kept the silent voter from being replaced.
+///
+/// Fix: the move replaces the dead voter instead.
+#[test]
+fn a_drain_does_not_stall_beside_a_silent_voter() {
+    assert_plan_passes("drain-beside-a-silent-voter.json");
+}

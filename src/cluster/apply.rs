@@ -247,9 +247,14 @@ impl ClusterState {
     }
 
     fn extend_removal(&mut self, id: MoveId, node: NodeId) -> CommandResult {
-        let ReplicaMove { shard, add, remove, also, confirmed, .. } = self.active_move(id)?;
+        let active @ ReplicaMove { shard, add, remove, also, confirmed, .. } = self.active_move(id)?;
         let placement = self.placement(shard).ok_or(ClusterCommandError::NoShard { shard })?;
         let leaving = replica_on(placement, node)?;
+        if self.can_redirect(&active) {
+            let widened = ReplicaMove { remove: Some(leaving), why: MoveReason::Rehome, ..active };
+            self.moves.insert(shard, widened);
+            return Ok(ClusterCommandOutcome::RemovalExtended { widened });
+        }
         if also == Some(leaving) {
             return Ok(ClusterCommandOutcome::Nothing);
         }

@@ -77,7 +77,7 @@ pub enum ClusterCommand {
     /// change its voters, and the move can no longer be cancelled.
     ConfirmMove { id: MoveId },
     /// Extends a move that is already removing a voter to also remove a dead replica, because the remaining voters would otherwise have no
-    /// live majority.
+    /// live majority. From cluster version 11, a move that adds a replica is redirected to replace this one instead.
     WidenMove {
         id: MoveId,
         /// The node of the dead replica.

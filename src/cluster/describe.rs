@@ -16,7 +16,7 @@ impl fmt::Display for ClusterCommand {
             Self::ConfirmMove { id } => write!(f, "confirm move {id}"),
             Self::EndMove { id } => write!(f, "finish move {id}"),
             Self::CancelMove { id } => write!(f, "cancel move {id}"),
-            Self::WidenMove { id, remove } => write!(f, "extend move {id} to also remove the replica on node {remove}"),
+            Self::WidenMove { id, remove } => write!(f, "extend move {id} to remove the replica on node {remove}"),
             Self::AddNode { node, address, .. } => write!(f, "add node {node} at {address}"),
             Self::DrainNode { node } => write!(f, "drain node {node}"),
             Self::UndrainNode { node } => write!(f, "stop draining node {node}"),

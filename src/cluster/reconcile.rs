@@ -12,15 +12,18 @@
 //! no matter which leader acts on which state in which order. Removing them one at a time, the dead one first, keeps a responsive majority
 //! at each step, provided there was one at the start.
 //!
-//! A confirmed addition stalls likewise if a voter is dead and the new replica's data directory is lost. It ends without the promotion. That
-//! replica never votes again, so it does not matter whether a stale leader still promotes it, and the planner replaces it like any lost one.
+//! A confirmed move stalls likewise if both another voter and its new replica die. It is then redirected to replace that voter, which keeps
+//! the majority, and the planner later replaces the new replica. If a stale leader has executed the original move, it is redirected back.
+//!
+//! That needs cluster version 11. Before it, only an addition whose replica is lost has a way out: it ends without the promotion. That
+//! replica never votes again, so it does not matter whether a stale leader still promotes it.
 //!
 //! This module does not execute membership changes or collect the state of groups.
 
 use std::collections::BTreeSet;
 
 use millpond_base::entry::GroupMembership;
-use millpond_base::id::{NodeId, ReplicaId, ShardId};
+use millpond_base::id::{ClusterVersion, NodeId, ReplicaId, ShardId};
 use millpond_placement::{ReplicaLocation, ReplicaMove};
 
 use super::{ClusterCommand, ClusterState};
@@ -127,6 +130,9 @@ impl ClusterState {
         let Some(active_move) = active_move.filter(|active_move| active_move.confirmed) else {
             return MembershipStep::Idle;
         };
+        if self.removed_instead(members, active_move).is_some() {
+            return MembershipStep::Idle;
+        }
         let dead = active_move.also.map(|location| location.replica).filter(|id| members.voters.contains(id));
         let first = group.replace(None, dead);
         if first != MembershipStep::Idle {
@@ -168,11 +174,15 @@ impl ClusterState {
         let has_quorum = group.has_quorum_after(joining, gone.as_slice());
         if active_move.confirmed {
             let is_stalled = !has_quorum && !group.members.is_joint();
-            if is_stalled && gone.is_none() && joining.is_some_and(|replica| self.lost().contains(&replica)) {
+            let is_old = self.version() < ClusterVersion::RECOVERY;
+            if is_old && is_stalled && gone.is_none() && joining.is_some_and(|replica| self.lost().contains(&replica)) {
                 return Some(ClusterCommand::EndMove { id });
             }
             let dead = if is_stalled { self.blocking_dead_node(group, active_move, is_dead) } else { None };
-            return dead.map(|remove| ClusterCommand::WidenMove { id, remove });
+            return self
+                .removed_instead(group.members, active_move)
+                .or(dead)
+                .map(|remove| ClusterCommand::WidenMove { id, remove });
         }
         let follows = active_move.add.is_none_or(|location| group.caught_up.contains(&location.replica));
         if follows && has_quorum {
@@ -183,7 +193,7 @@ impl ClusterState {
         should_cancel.then_some(ClusterCommand::CancelMove { id })
     }
 
-    /// If removing a replica would leave no live majority, returns the node of a dead replica whose additional removal restores one.
+    /// If a move would leave no live majority, returns the node of a dead replica to which it can be extended or redirected.
     fn blocking_dead_node(
         &self,
         group: RaftGroupView<'_>,
@@ -191,17 +201,39 @@ impl ClusterState {
         is_dead: impl Fn(ReplicaLocation) -> bool,
     ) -> Option<NodeId> {
         let voters = &group.members.voters;
-        let gone = active_move.remove.filter(|gone| voters.contains(&gone.replica))?;
-        if active_move.add.is_some() || active_move.also.is_some() {
-            return None;
-        }
-        let placed =
-            self.placement(group.shard)?.replicas.iter().map(|(&node, &replica)| ReplicaLocation { node, replica });
-        let mut others = placed.filter(|location| *location != gone && voters.contains(&location.replica));
-        let helps = |location: &ReplicaLocation| {
-            is_dead(*location) && group.has_quorum_after(None, &[gone.replica, location.replica])
+        let (joining, gone) = match (active_move.add, active_move.remove) {
+            (Some(new), _) if self.can_redirect(active_move) && !voters.contains(&new.replica) && is_dead(new) => {
+                (Some(new.replica), None)
+            }
+            (None, Some(gone)) if voters.contains(&gone.replica) && active_move.also.is_none() => {
+                (None, Some(gone.replica))
+            }
+            _ => return None,
         };
-        others.find(helps).map(|location| location.node)
+        let helps = |it: &ReplicaLocation| {
+            let gone: Vec<_> = gone.into_iter().chain([it.replica]).collect();
+            voters.contains(&it.replica) && is_dead(*it) && group.has_quorum_after(joining, &gone)
+        };
+        self.staying(active_move).find(helps).map(|location| location.node)
+    }
+
+    /// Returns the node of the voter that a stale leader has replaced, in place of the one that the move now names.
+    fn removed_instead(&self, members: &GroupMembership, active_move: &ReplicaMove) -> Option<NodeId> {
+        let votes = |location: ReplicaLocation| members.is_voter(location.replica);
+        let has_both = active_move.add.is_some_and(votes) && active_move.remove.is_some_and(votes);
+        let removed = self.staying(active_move).find(|location| !votes(*location))?;
+        (has_both && !members.is_joint() && self.can_redirect(active_move)).then_some(removed.node)
+    }
+
+    /// Returns whether a move may replace another voter. One that stays on its node may not, because that would get two replicas.
+    pub(super) fn can_redirect(&self, ReplicaMove { add, remove, confirmed, .. }: &ReplicaMove) -> bool {
+        let changes_node = add.is_some_and(|new| remove.is_none_or(|old| old.node != new.node));
+        *confirmed && changes_node && self.version() >= ClusterVersion::RECOVERY
+    }
+
+    fn staying(&self, active_move: &ReplicaMove) -> impl Iterator<Item = ReplicaLocation> {
+        let placed = self.placement(active_move.shard).into_iter().flat_map(|placement| &placement.replicas);
+        placed.map(|(&node, &replica)| ReplicaLocation { node, replica }).filter(|it| Some(*it) != active_move.remove)
     }
 
     /// Returns whether the Raft membership reflects the replica move. Once it does, it stays that way until the move ends.
@@ -435,6 +467,49 @@ mod tests {
         let tend = |dead: bool| world.cluster.advance_move(world.group(&caught_up), |_| true, |_| dead);
         assert_eq!(tend(false), None, "the replica may recover");
         assert!(matches!(tend(true), Some(ClusterCommand::CancelMove { .. })));
+    }
+
+    /// Confirms a move, then kills its new replica and a voter that was to stay.
+    fn stalled_move(level: ClusterVersion, removes: bool) -> (TestGroup, ReplicaLocation) {
+        let mut world = TestGroup::new(4, 3, SHARD);
+        apply(&mut world.cluster, &ClusterCommand::RaiseLevel { level });
+        world.leader = world.replica(0).1;
+        let spare = (1..=4).find(|node| (0..3).all(|nth| world.replica(nth).0 != *node));
+        world.begin(spare, removes.then_some(world.replica(1).0));
+        world.run_round();
+        assert!(world.run_round().unwrap().contains("ConfirmMove"));
+        let new = world.cluster.moves()[&SHARD].add.unwrap();
+        world.dead = [world.replica(2).1, new.replica].into();
+        (world, new)
+    }
+
+    #[test]
+    fn a_move_whose_new_replica_dies_beside_a_dead_voter_replaces_that_voter() {
+        for removes in [false, true] {
+            let (mut world, new) = stalled_move(ClusterVersion::RECOVERY, removes);
+            let expected = [world.replica(0).1, world.replica(1).1, new.replica];
+            world.converge();
+            assert_eq!(world.members.voters, expected.into());
+        }
+    }
+
+    #[test]
+    fn a_redirected_move_ends_as_the_original_if_a_stale_leader_has_executed_that() {
+        let (mut world, new) = stalled_move(ClusterVersion::RECOVERY, true);
+        let (before, expected) = (world.cluster.clone(), [world.replica(0).1, world.replica(2).1, new.replica]);
+        assert!(world.run_round().unwrap().contains("WidenMove"));
+        world.dead.clear();
+        world.act(&before);
+        world.converge();
+        assert_eq!(world.members.voters, expected.into());
+    }
+
+    #[test]
+    fn before_the_upgrade_a_stalled_addition_ends_only_when_its_replica_is_lost() {
+        let (mut world, new) = stalled_move(ClusterVersion::TIERING, false);
+        assert_eq!(world.run_round(), None);
+        apply(&mut world.cluster, &ClusterCommand::ReplaceStore { node: new.node, store: DataDirId(901) });
+        assert!(world.run_round().unwrap().contains("EndMove"));
     }
 
     #[test]

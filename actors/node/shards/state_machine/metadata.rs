@@ -64,7 +64,7 @@ impl MetadataStateMachine {
                 tracing::info!(id = %confirmed.id, shard = %confirmed.shard, "replica move confirmed");
             }
             cluster::ClusterCommandOutcome::RemovalExtended { widened } => {
-                tracing::info!(id = %widened.id, shard = %widened.shard, "replica move extended to also remove a dead replica");
+                tracing::info!(id = %widened.id, shard = %widened.shard, "replica move extended to remove a dead replica");
             }
             cluster::ClusterCommandOutcome::Cancelled { cancelled } => {
                 tracing::info!(name: "move_cancelled", id = %cancelled.id, shard = %cancelled.shard, "replica move cancelled");
