@@ -135,7 +135,11 @@ async fn a_lost_or_damaged_older_data_key_is_reported_and_stops_neither_backups_
         source.delete_marked().await;
         source.wait_for_saved_requests(1).await;
         run_ok(&["restore", "--from", &backups, "--to", &target.url(1), "--key-file", &key], &[]).await;
-        assert_eq!(records_of(&target, "api").await.len(), EACH);
+        assert_eq!(records_of(&target, "api").await.len(), 2 * EACH);
+        let oldest = files(&source.path("backups/backups"), ".json").into_iter().min().unwrap();
+        let id = oldest.file_stem().unwrap().to_str().unwrap();
+        run_ok(&["backup", "delete", &backups, "--backup", id, "--key-file", &key, "--yes"], &[]).await;
+        assert!(!oldest.exists());
     }
 }
 
