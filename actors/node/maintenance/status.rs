@@ -45,7 +45,8 @@ impl StorageHandle {
         let held = active.held.iter().map(|id| {
             format!(
                 "a restore has missed delete request {id}, whose records are now hidden but not erased; run `millpond delete confirm \
-                 {id}`, or `millpond delete cancel {id}` if it was cancelled or a copy made it"
+                 {id}`, or `millpond delete cancel {id}` if it was cancelled or a copy made it. It also covers matching records \
+                 that senders wrote before the restore ended"
             )
         });
         let sharing_error = self.progress.lock().sharing_error.clone();

@@ -39,7 +39,8 @@ enum Command {
     /// Cancel a request during its grace period, which restores its records
     #[command(after_help = "Example:\n  millpond delete cancel 3f9c2a7be0d14c55")]
     Cancel(requests::ChangeArgs),
-    /// Start the grace period of a request that a restore has missed. Until then, it only hides its records
+    /// Start the grace period of a request that a restore has missed. Until then, it only hides its records, which include
+    /// matching ones that senders wrote before the restore ended
     #[command(after_help = "Example:\n  millpond delete confirm 3f9c2a7be0d14c55")]
     Confirm(requests::ChangeArgs),
 }

@@ -218,7 +218,8 @@ impl<'a> Requests<'a> {
         ensure!(
             later.is_empty() || choice.is_some(),
             "records were deleted in a cluster that was restored, recovered or copied from this one or from its source, or in that \
-             source, or before a rollback, or while this store was out of reach. To leave them out, pass `--later-deletes apply`. If that cluster was only a copy, or old \
+             source, or before a rollback, or while this store was out of reach. To leave them out, pass `--later-deletes apply`, which \
+             can also leave out matching records that have arrived since. If that cluster was only a copy, or old \
              nodes that returned after a recovery, pass `--later-deletes ignore`:\n{}",
             later.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
         );
