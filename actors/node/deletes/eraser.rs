@@ -11,7 +11,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
 use millpond_core::cluster::ReplicaErasure;
 use millpond_core::id::{Offset, RaftIndex, ShardId};
 use millpond_core::limits;
@@ -92,8 +91,7 @@ impl Searched {
                 };
                 let _permit = worker.permit().await;
                 if let Some(tiered) = entry.tiered() {
-                    // Boxed, because the compiler cannot prove a future of this depth `Send`.
-                    worker.erase_tiered(tiered, &deletions).boxed().await?;
+                    worker.erase_tiered(tiered, &deletions).await?;
                 } else {
                     *has_rewritten = true;
                     worker.erase_local(shard, entry, offset, &deletions).await?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures_util::FutureExt as _;
 use tokio::time::Instant;
 
 use crate::backend::{Backend, blocking};
@@ -78,7 +79,7 @@ impl Keys {
     pub(crate) async fn by_id(&self, id: KeyId) -> Result<SecretKey, StoreError> {
         let known = |keys: &KnownKeys| keys.unwrapped.get(&id).cloned();
         let load = with_relisting(|| async {
-            self.unwrap(&self.backend.unless_down(Ring::list(&self.backend)).await?, id).await
+            self.unwrap(&self.backend.unless_down(Ring::list(&self.backend)).await?, id).boxed().await
         });
         self.known_or_load(known, load).await
     }
@@ -144,7 +145,7 @@ impl Keys {
             ring.save(&self.backend, file, &spare).await
         };
         if self.data_dir.is_some()
-            && let Err(error) = Box::pin(save).await
+            && let Err(error) = save.boxed().await
         {
             tracing::warn!(%error, url = self.backend.url, "cannot save the spare keys of a store; will retry");
         }
@@ -207,7 +208,7 @@ impl Keys {
                 ring = Ring::list(&self.backend).await?;
             }
             match ring.current() {
-                Some(id) => self.unwrap(&ring, id).await.map(Some),
+                Some(id) => self.unwrap(&ring, id).boxed().await.map(Some),
                 None if create => Err(self.backend.unavailable("list", "the key ring", &"the new key does not appear")),
                 None => Ok(None),
             }
@@ -217,6 +218,7 @@ impl Keys {
         Ok(key)
     }
 
+    /// Callers box this future, because its depth would take theirs beyond the compiler's limit for proving `Send`.
     async fn unwrap(&self, ring: &Ring, id: KeyId) -> Result<SecretKey, StoreError> {
         if let Some(key) = self.known().unwrapped.get(&id) {
             return Ok(key.clone());
