@@ -251,18 +251,15 @@ impl BackupStore {
     }
 
     async fn manifest_in(&self, dir: &str, id: &str) -> Result<BackupManifest, BackupStoreError> {
-        let bytes = self.get_metadata(dir, &format!("{id}.json")).await?;
-        BackupManifest::decode(id, &bytes).map_err(|error| self.content_error(error))
-    }
-
-    /// Reads a manifest or a delete request. One lost data key counts as damage, because it must not stop the work on the others.
-    async fn get_metadata(&self, dir: &str, name: &str) -> Result<Bytes, BackupStoreError> {
-        match self.get(dir, name).await {
+        let bytes = match self.get(dir, &format!("{id}.json")).await {
+            // One lost data key must not stop the work on the other backups.
             Err(BackupStoreError::Key(error)) if self.objects.is_unlocked().boxed().await => {
-                Err(self.content_error(BackupError::Damaged { name: format!("{dir}/{name}"), what: error.to_string() }))
+                let damage = BackupError::Damaged { name: format!("{dir}/{id}.json"), what: error.to_string() };
+                return Err(self.content_error(damage));
             }
-            read => read,
-        }
+            read => read?,
+        };
+        BackupManifest::decode(id, &bytes).map_err(|error| self.content_error(error))
     }
 
     /// Returns the newest readable backup of a cluster.
@@ -337,7 +334,7 @@ impl BackupStore {
         listed: BTreeMap<String, String>,
     ) -> Result<Vec<Result<SavedDelete, BackupStoreError>>, BackupStoreError> {
         let reads = stream::iter(listed).map(|(id, name)| async move {
-            match self.get_metadata(DELETES, &name).await {
+            match self.get(DELETES, &name).await {
                 Ok(bytes) => {
                     Ok(Some(SavedDelete::decode(cluster, &id, &bytes).map_err(|error| self.content_error(error))))
                 }
@@ -506,9 +503,9 @@ impl BackupStore {
     /// Marks a backup for deletion by moving its manifest to `retired/`. Its segments are kept for a grace period.
     pub async fn retire(&self, id: &str) -> Result<(), BackupStoreError> {
         let name = format!("{id}.json");
-        let bytes = match self.get_metadata(BACKUPS, &name).await {
+        let bytes = match self.get(BACKUPS, &name).await {
             // It cannot be decrypted, perhaps because it was copied from `retired/` by hand. A damaged one there keeps all segments.
-            Err(BackupStoreError::Content { .. }) => match self.get_metadata(RETIRED, &name).await {
+            Err(BackupStoreError::Content { .. }) => match self.get(RETIRED, &name).await {
                 Err(BackupStoreError::Missing { .. } | BackupStoreError::Content { .. }) => {
                     Bytes::from_static(b"damaged\n")
                 }

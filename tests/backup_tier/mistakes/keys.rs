@@ -138,9 +138,23 @@ async fn a_lost_or_damaged_older_data_key_is_reported_and_stops_neither_backups_
         assert_eq!(records_of(&target, "api").await.len(), 2 * EACH);
         let oldest = files(&source.path("backups/backups"), ".json").into_iter().min().unwrap();
         let id = oldest.file_stem().unwrap().to_str().unwrap();
-        run_ok(&["backup", "delete", &backups, "--backup", id, "--key-file", &key, "--yes"], &[]).await;
-        assert!(!oldest.exists());
+        let refusal =
+            run_failing(&["backup", "delete", &backups, "--backup", id, "--key-file", &key, "--yes"], &[]).await;
+        assert!(refusal.contains("data key") && oldest.exists(), "the deletion could not be undone: {refusal}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_fails_while_a_saved_delete_request_needs_a_lost_data_key() {
+    let (source, key) = encrypted().await;
+    let backups = url(&source.path("backups"));
+    source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    source.world.run(&["key", "rotate", "--key-file", &key, "--store", &backups]).await;
+    source.back_up(1, "backups").await;
+    fs::remove_file(files(&source.path("backups/keyring"), "").iter().min().unwrap()).unwrap();
+    let refusal = run_failing(&["backup", "run", &backups, "--node", &source.world.url(1)], &[]).await;
+    assert!(refusal.contains("restore keyring/"), "no restore could read that backup's deletes: {refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
