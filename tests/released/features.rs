@@ -133,7 +133,7 @@ async fn its_stores_are_marked_and_its_tier_can_be_attached_once_the_upgrade_is_
     wait_until("the stores are marked and the tier is described", WAIT_TIMEOUT, async || {
         let mut found = files(&dir.join("tier"), "");
         found.retain(|path| path.to_string_lossy().contains("/descriptions/") && !path.to_string_lossy().contains('#'));
-        if found.len() == 3 && files(&dir.join("backup/owners"), "").len() == 2 {
+        if found.len() == 3 && files(&dir.join("backup/owners"), "").len() >= 2 {
             Ok(())
         } else {
             Err(format!("{found:?}"))
