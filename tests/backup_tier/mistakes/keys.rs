@@ -153,6 +153,7 @@ async fn a_backup_fails_while_a_saved_delete_request_needs_a_lost_data_key() {
     source.world.run(&["key", "rotate", "--key-file", &key, "--store", &backups]).await;
     source.back_up(1, "backups").await;
     fs::remove_file(files(&source.path("backups/keyring"), "").iter().min().unwrap()).unwrap();
+    assert!(run_failing(&["key", "status", "--store", &backups], &[]).await.contains("a data key 1-*"));
     let refusal = run_failing(&["backup", "run", &backups, "--node", &source.world.url(1)], &[]).await;
     assert!(refusal.contains("restore keyring/"), "no restore could read that backup's deletes: {refusal}");
 }
