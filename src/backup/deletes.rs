@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::BackupError;
 use super::manifest::hex;
 use crate::cluster::Versioned;
-use crate::deletion::{DeleteRequest, DeleteStage};
+use crate::deletion::{DeleteRequest, DeleteStage, OriginalEnds};
 use crate::id::{ClusterId, RaftIndex};
 use crate::limits::SHARDS_MAX;
 use crate::query::deletion::Deletion;
@@ -157,11 +157,18 @@ impl SavedDelete {
         self.below(vec![u64::MAX; SHARDS_MAX as usize])
     }
 
-    /// Returns the request for the records below each shard's offset in `ends`.
+    /// Like [`Self::at_any_offset`], without the records that the other cluster is known to have received after the request.
     #[must_use]
-    pub fn below(mut self, ends: Vec<u64>) -> Self {
+    pub fn within(self, inherited: &[OriginalEnds]) -> Self {
+        match inherited.iter().find(|it| self.request.created <= it.until) {
+            Some(first) => self.below(first.ends.clone()),
+            None => self.at_any_offset(),
+        }
+    }
+
+    fn below(mut self, ends: Vec<u64>) -> Self {
         if let DeleteStage::Hidden(selection) | DeleteStage::Erasing { selection, .. } = &mut self.request.stage {
-            selection.ends = ends;
+            (selection.ends, selection.original) = (ends, None);
         }
         self
     }

@@ -60,6 +60,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{BackupAccess, BackupError, BackupHorizon, BackupListEntry, DeletesAtBackup, SavedDelete};
+use crate::deletion::OriginalEnds;
 use crate::deletion::newest_timestamp;
 use crate::entry::{RaftPosition, SegmentMeta};
 use crate::id::{ClusterId, ClusterVersion, Offset, RaftIndex, ShardId, Term};
@@ -127,6 +128,9 @@ pub struct BackupHistory {
     /// The ids of the delete requests that it knew when it got those records, and of its own whose records it had erased.
     #[serde(default)]
     pub inherited_deletes: Vec<String>,
+    /// Where those records end. An earlier request of another cluster does not reach further.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inherited_ends: Vec<OriginalEnds>,
     /// What the cluster adds to a record's offset for Kafka's clients.
     pub offset_base: u64,
     /// The ids of the backups whose restores into the cluster were unfinished when this one began.

@@ -57,5 +57,8 @@ pub use manifest::{
 };
 pub use pass::ReferencePass;
 pub use plan::{LostSegments, ReuseRule, SegmentBackupAction, StoredObject, chain, plan};
-pub use progress::{RestoreHistory, RestoreOrigin, RestoreProgress, SourceTier, ancestors, inherited_delete_ids};
+pub use progress::{
+    RestoreHistory, RestoreOrigin, RestoreProgress, SourceTier, ancestors, covers_only_restored, inherited_delete_ids,
+    inherited_ends,
+};
 pub use succession::Succession;

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use super::manifest::hex;
 use super::{BackupError, BackupHistory, BackupManifest, SavedDelete};
 use crate::cluster::{Catalogue, CatalogueValue, UndecodableObject};
-use crate::deletion::DeleteRequest;
+use crate::deletion::{DeleteRequest, OriginalEnds};
 use crate::id::ClusterId;
-use crate::kafka::offset_base::OffsetBase;
+use crate::kafka::offset_base::{OffsetBase, RepeatedOffsets};
 use crate::limits::KEY_TTL;
 use crate::routing::ShardRoutingStrategy;
 
@@ -61,6 +61,9 @@ pub struct RestoreProgress {
     /// The number of records that were given up, because their objects are damaged or missing.
     #[serde(default)]
     pub lost: u64,
+    /// The number of records that were stored, once the restore is finished.
+    #[serde(default)]
+    pub stored: u64,
     /// `None` if the restore began below cluster version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<RestoreOrigin>,
@@ -219,6 +222,26 @@ pub fn inherited_delete_ids(catalogue: &Catalogue) -> Result<BTreeSet<String>, U
         ids.extend(restore.value.origin.and_then(|origin| origin.history).unwrap_or_default().inherited_deletes);
     }
     Ok(ids)
+}
+
+/// Returns the ends of the records that a cluster had after its last restore, and after its last recovery if that came later.
+pub fn inherited_ends(catalogue: &Catalogue) -> Result<Vec<OriginalEnds>, UndecodableObject> {
+    let restores = catalogue.all::<RestoreProgress>()?;
+    let ends = RepeatedOffsets::of(catalogue)?.0.filter(|_| restores.iter().all(|it| it.value.finished));
+    let Some(ends) = ends else { return Ok(Vec::new()) };
+    let restored_at = restores.iter().map(|restore| restore.value.updated).max();
+    let recovery = catalogue.recoveries()?.pop().filter(|recovery| Some(recovery.at) > restored_at);
+    let recovered = recovery.map(|it| OriginalEnds { until: it.at, ends: vec![it.resumed; it.ends.len()] });
+    let restored = restored_at.filter(|_| !ends.is_empty()).map(|until| OriginalEnds { until, ends });
+    Ok(restored.into_iter().chain(recovered).collect())
+}
+
+/// Returns true if a request covers no other offsets than those of a restored backup that is older than the request.
+pub fn covers_only_restored(catalogue: &Catalogue, request: &DeleteRequest) -> Result<bool, UndecodableObject> {
+    let covered = request.selection().map(|it| it.ends.iter().copied().fold(0, u64::saturating_add));
+    let [restore] = &catalogue.all::<RestoreProgress>()?[..] else { return Ok(false) };
+    let RestoreProgress { origin, stored, .. } = &restore.value;
+    Ok(covered == Some(*stored) && origin.as_ref().is_some_and(|origin| origin.began < request.created))
 }
 
 impl RestoreProgress {

@@ -32,7 +32,7 @@ pub struct DeleteSelection {
     pub original: Option<OriginalEnds>,
 }
 
-/// The ends that a request keeps for the backups that ended before it was taken over.
+/// Each shard's end, for what is older than `until`: the backups of a request that was taken over, or the requests of other clusters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OriginalEnds {
     pub until: i64,

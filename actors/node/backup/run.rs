@@ -17,7 +17,7 @@ use millpond_api::backup::{BackupCounts, BackupReport};
 use millpond_core::backup::wire::{ExtendedRequest, ScrubRequest, SealRequest, SealResponse, ShardTier};
 use millpond_core::backup::{
     BackupAccess, BackupHistory, BackupManifest, BackupSegmentEntry, BackupShardEntry, DeletesAtBackup,
-    RestoreProgress, SegmentBackupAction, ancestors, chain, inherited_delete_ids,
+    RestoreProgress, SegmentBackupAction, ancestors, chain, inherited_delete_ids, inherited_ends,
 };
 use millpond_core::class::ErrorClass;
 use millpond_core::cluster::{ClusterState, UndecodableObject};
@@ -266,6 +266,7 @@ fn history(
         backup_stores: locations::known_urls(cluster)?.iter().map(ToString::to_string).collect(),
         ancestors: ancestors(catalogue)?.iter().map(ToString::to_string).collect(),
         inherited_deletes: inherited.into_iter().collect(),
+        inherited_ends: inherited_ends(catalogue)?,
         offset_base: OffsetBase::of(catalogue)?.0,
         waiting_retention: super::waiting_retention(context),
         unfinished_restores: Vec::new(),

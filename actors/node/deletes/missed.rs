@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
-use millpond_core::backup::RestoreProgress;
+use millpond_core::backup::{RestoreProgress, inherited_ends};
 use millpond_core::cluster::Versioned;
 use millpond_core::id::ShardId;
-use millpond_core::kafka::offset_base::RepeatedOffsets;
 use millpond_core::limits::{TIER_OWNER_INTERVAL, TIER_OWNER_RETRY};
 use millpond_core::recovery::foreign_deletes;
 use tokio::time::Instant;
@@ -54,10 +53,7 @@ async fn search(worker: &Worker, restore: Versioned<RestoreProgress>) -> Result<
         Some(missed) => {
             let id = missed.id.clone();
             if missed.request.selection().is_some() {
-                // Records that have arrived since the restore are not the request's.
-                let RepeatedOffsets(ends) = RepeatedOffsets::of(cluster.catalogue()).map_err(JobError::failed)?;
-                let ends = ends.filter(|ends| !ends.is_empty());
-                let missed = if let Some(ends) = ends { missed.below(ends) } else { missed.at_any_offset() };
+                let missed = missed.within(&inherited_ends(cluster.catalogue()).map_err(JobError::failed)?);
                 worker.storage.hold_delete(missed).await.map_err(JobError::failed)?;
             } else {
                 lost_deletes.insert(id.clone(), context.now());

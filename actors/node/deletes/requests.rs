@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join;
-use millpond_core::backup::SavedDelete;
+use millpond_core::backup::{SavedDelete, covers_only_restored};
 use millpond_core::cluster::{
     ClusterCommand, ClusterCommandError, ClusterState, Recovery, StorageReports, UndecodableObject, Versioned,
 };
@@ -59,6 +59,11 @@ pub enum DeleteError {
         "delete request {id} cannot be cancelled: its grace period has ended, and its records are being erased or are gone"
     )]
     TooLate { id: String },
+    #[error(
+        "delete request {id} would also erase any matching records that arrived after it was made, because such records are stored \
+         among the restored ones. Make a narrower request and cancel this one, or pass --accept-data-loss"
+    )]
+    CoversLaterRecords { id: String },
     #[error("nothing was changed, because {0}; try again")]
     Unavailable(String),
     /// The change may have been made, or was made but is not in effect everywhere yet.
@@ -135,13 +140,21 @@ impl StorageHandle {
     }
 
     /// Starts the grace period of a held request. Does nothing to another.
-    pub(super) async fn confirm_delete(&self, request: &Versioned<DeleteRequest>) -> Result<(), DeleteError> {
-        if request.value.is_held() {
-            let confirmed = request.replace(&self.with_new_times(request.value.clone()));
-            let unconfirmed = |why| DeleteError::Unconfirmed { id: request.name.clone(), why };
-            change_catalogue(&self.context, confirmed).await.map_err(|error| unconfirmed(error.to_string()))?;
+    pub(super) async fn confirm_delete(
+        &self,
+        request: &Versioned<DeleteRequest>,
+        accepts_loss: bool,
+    ) -> Result<StoreDelivery, DeleteError> {
+        let id = request.name.clone();
+        if !request.value.is_held() {
+            return Ok(StoreDelivery::Confirmed);
         }
-        Ok(())
+        let is_exact = covers_only_restored(self.current_cluster().await?.catalogue(), &request.value);
+        if !accepts_loss && !is_exact.map_err(|error| DeleteError::Unavailable(error.to_string()))? {
+            return Err(DeleteError::CoversLaterRecords { id });
+        }
+        let is_confirmed = |cluster: &ClusterState| matches!(cluster.catalogue().get::<DeleteRequest>(&id), Ok(Some(it)) if !it.value.is_held());
+        self.publish(&id, request.replace(&self.with_new_times(request.value.clone())), is_confirmed).await
     }
 
     async fn inherit_delete(&self, saved: SavedDelete) -> Result<(), DeleteError> {

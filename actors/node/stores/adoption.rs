@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_api::backup::{AdoptRequest, LaterDeletes};
-use millpond_core::backup::{SavedDelete, ancestors};
+use millpond_core::backup::{SavedDelete, ancestors, inherited_ends};
 use millpond_core::cluster::{ClusterState, NotOwned, Recovery, Versioned};
 use millpond_core::config::BackupStoreUrl;
-use millpond_core::deletion::{DeleteRequest, DeleteStage};
+use millpond_core::deletion::DeleteRequest;
 use millpond_core::entry::{BundleMeta, TierEntry, segment_offsets};
-use millpond_core::id::{ClusterId, Offset, RaftIndex, ShardId, Term};
+use millpond_core::id::{ClusterId, Offset, ShardId, Term};
 use millpond_core::recovery::description::{ClusterDescription, ShardDescription};
 use millpond_core::recovery::foreign_deletes;
 use millpond_core::shard::first_local;
@@ -23,7 +23,6 @@ use crate::backup::rollback::{self, DecoyWait};
 use crate::backup::store::BackupStoreError;
 use crate::backup::{claims, peer};
 use crate::maintenance::StorageHandle;
-use crate::maintenance::control::fence_all;
 use crate::runtime::env::store::{ObjectStore, StoreErrorKind};
 use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError, marked_tiers};
 use crate::tier::descriptions::{Descriptions, described, unless_damaged};
@@ -377,13 +376,8 @@ impl StorageHandle {
         let mut open = other.map_or_else(Vec::new, |other| other.deletes);
         open.retain(|saved| saved.request.selection().is_some());
         // A restore has given the records other offsets.
-        let own_ends = fence_all(&self.context, RaftIndex(0), "").await.map_err(Unavailable)?;
-        for saved in &mut open {
-            if let DeleteStage::Hidden(selection) | DeleteStage::Erasing { selection, .. } = &mut saved.request.stage {
-                selection.ends = own_ends.iter().map(|end| end.next_offset.0).collect();
-            }
-        }
-        self.take_over(open, request).await?;
+        let inherited = inherited_ends(self.current_cluster().await?.catalogue())?;
+        self.take_over(open.into_iter().map(|saved| saved.within(&inherited)).collect(), request).await?;
         Ownership::of_former_tier(&self.context, url, directory).adopt_and_mark(&*store).await?;
         self.change(former.replace(&FormerTier { adopted_at: Some(self.now()), ..former.value.clone() })).await
     }

@@ -41,7 +41,9 @@ impl From<DeleteError> for RequestError {
     fn from(error: DeleteError) -> Self {
         let status = match error {
             DeleteError::Query(error) => return error.into(),
-            DeleteError::TooLong { .. } | DeleteError::TooLate { .. } => StatusCode::BAD_REQUEST,
+            DeleteError::TooLong { .. } | DeleteError::TooLate { .. } | DeleteError::CoversLaterRecords { .. } => {
+                StatusCode::BAD_REQUEST
+            }
             DeleteError::UpgradeUnfinished => StatusCode::CONFLICT,
             DeleteError::TooMany { .. } => StatusCode::TOO_MANY_REQUESTS,
             DeleteError::NotFound { .. } => StatusCode::NOT_FOUND,
@@ -102,9 +104,9 @@ async fn confirm(storage: StorageHandle, request: Request) -> Result<Response, R
     let (visibility, params) = (Visibility::of(&request)?, RequestParams::from_query(request.uri().query())?);
     let id = params.get("id").ok_or_else(|| RequestError::bad_request("`id` is required"))?;
     let found = visibility.requests(&*storage.current_cluster().await?, Some(id))?.pop().ok_or_else(unknown)?;
-    storage.confirm_delete(&found).await?;
+    let delivery = storage.confirm_delete(&found, params.get("accept_data_loss") == Some("true")).await?;
     let what = describe(&found.value.tenant, found.value.start, found.value.end);
-    Ok(audited(StatusCode::NO_CONTENT.into_response(), format!("confirm delete request {id} for {what}")))
+    Ok(audited(changed(delivery), format!("confirm delete request {id} for {what}")))
 }
 
 /// An unknown ID is not repeated in the error, because it may be a misplaced query.

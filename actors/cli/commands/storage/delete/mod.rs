@@ -39,10 +39,15 @@ enum Command {
     /// Cancel a request during its grace period, which restores its records
     #[command(after_help = "Example:\n  millpond delete cancel 3f9c2a7be0d14c55")]
     Cancel(requests::ChangeArgs),
-    /// Start the grace period of a request that a restore has missed. Until then, it only hides its records, which include
-    /// matching ones that senders wrote before the restore ended
+    /// Start the grace period of a request that a restore has missed. Until then, it only hides its records
     #[command(after_help = "Example:\n  millpond delete confirm 3f9c2a7be0d14c55")]
-    Confirm(requests::ChangeArgs),
+    Confirm {
+        #[command(flatten)]
+        request: requests::ChangeArgs,
+        /// Go on although it may also erase matching records that arrived after it was made
+        #[arg(long)]
+        accept_data_loss: bool,
+    },
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
@@ -51,7 +56,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Some(Command::List(args)) => requests::list(&args).await?,
         Some(Command::Status(args)) => requests::status(&args).await?,
         Some(Command::Cancel(args)) => requests::cancel(&args).await?,
-        Some(Command::Confirm(args)) => requests::confirm(&args).await?,
+        Some(Command::Confirm { request, accept_data_loss }) => requests::confirm(&request, accept_data_loss).await?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -124,8 +124,9 @@ pub(super) async fn cancel(args: &ChangeArgs) -> Result<()> {
     print_result(args.json, &json!({ "id": args.id, "cancelled": true }), &message)
 }
 
-pub(super) async fn confirm(args: &ChangeArgs) -> Result<()> {
-    let path = format!("/api/v1/deletes/confirm{}", url_query(&[("id", &args.id)]));
+pub(super) async fn confirm(args: &ChangeArgs, accepts_loss: bool) -> Result<()> {
+    let query = url_query(&[("id", &args.id), ("accept_data_loss", &accepts_loss.to_string())]);
+    let path = format!("/api/v1/deletes/confirm{query}");
     DeleteClient::new(&args.nodes)?.send(Method::POST, &path, &[]).await?;
     let message = format!("confirmed delete request {0}; `millpond delete status {0}` shows its progress", args.id);
     print_result(args.json, &json!({ "id": args.id, "confirmed": true }), &message)
@@ -134,6 +135,9 @@ pub(super) async fn confirm(args: &ChangeArgs) -> Result<()> {
 fn stage(request: &DeleteReport) -> String {
     let (name, overdue) = (request.stage.as_str(), if request.overdue { ", overdue" } else { "" });
     match request.stage {
+        DeleteStageReport::Hidden if request.cancel_until == timestamp::format(i64::MAX) => {
+            format!("{name}, waits for an operator{overdue}")
+        }
         DeleteStageReport::Hidden => format!("{name}, can be cancelled until {}{overdue}", request.cancel_until),
         DeleteStageReport::Erasing | DeleteStageReport::Purging => format!("{name}, {} %{overdue}", request.percent),
         DeleteStageReport::Done => format!("{name} at {}", request.finished.as_deref().unwrap_or_default()),

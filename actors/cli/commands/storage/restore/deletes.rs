@@ -53,14 +53,15 @@ impl<'a> Requests<'a> {
         let lineage = store.lineage().await?;
         // Below cluster version 11, a backup does not say which requests of its ancestors were applied already.
         let ignored = if manifest.history.is_none() { lineage.ancestors(manifest.cluster()) } else { BTreeSet::new() };
-        let at_any_offset = async |cluster| -> Result<Vec<_>> {
-            Ok(saved_deletes(store, cluster).await?.into_iter().map(SavedDelete::at_any_offset).collect())
+        let inherited = manifest.history.as_ref().map_or(&[][..], |history| &history.inherited_ends);
+        let saved_by = async |cluster, ends| -> Result<Vec<_>> {
+            Ok(saved_deletes(store, cluster).await?.into_iter().map(|saved| saved.within(ends)).collect())
         };
         let mut relatives = Vec::new();
         for cluster in lineage.relatives(manifest.cluster()).difference(&ignored).filter(|it| **it != target.cluster) {
-            relatives.extend(at_any_offset(*cluster).await?);
+            relatives.extend(saved_by(*cluster, inherited).await?);
         }
-        let saved_by_target = at_any_offset(target.cluster).await?;
+        let saved_by_target = saved_by(target.cluster, &[]).await?;
         let mut source = saved_deletes(store, manifest.cluster()).await?;
         // Either the store has missed these or the tier their cancellation, so the operator is asked.
         for published in tier.all_deletes().filter(|it| it.request.selection().is_some()) {
@@ -69,7 +70,7 @@ impl<'a> Requests<'a> {
                 relatives.push(if is_own {
                     published.clone().for_backup(manifest.ended)
                 } else {
-                    published.clone().at_any_offset()
+                    published.clone().within(inherited)
                 });
             }
         }

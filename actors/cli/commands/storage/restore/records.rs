@@ -154,7 +154,7 @@ impl RestoreJob<'_> {
             eprintln!("warning: {warning}");
         }
         let progress = self.change(|state| {
-            (state.progress.finished, state.progress.updated) = (true, now());
+            (state.progress.finished, state.progress.stored, state.progress.updated) = (true, records, now());
             state.progress.clone()
         });
         self.target.save_progress(self.store, &progress).await
