@@ -76,9 +76,6 @@ pub struct RestoreProgress {
     /// Set until the target has searched the old tier for delete requests. Holds the ids of those that it must not take from there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaits_tier: Option<BTreeSet<String>>,
-    /// The finished requests that this search has found, whose queries are gone, and when it found each.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub lost_deletes: BTreeMap<String, i64>,
 }
 
 /// Its name is the backup's id.
@@ -107,6 +104,9 @@ pub struct RestoreOrigin {
     pub ends: Vec<u64>,
     /// When the backup began, in nanoseconds since the Unix epoch.
     pub began: i64,
+    /// The latest timestamp among its records.
+    #[serde(default)]
+    pub newest: Option<i64>,
 }
 
 impl RestoreOrigin {
@@ -123,6 +123,7 @@ impl RestoreOrigin {
             later_offsets: Vec::new(),
             ends: ends.collect(),
             began,
+            newest: manifest.shards.iter().flat_map(|shard| &shard.segments).map(|segment| segment.latest).max(),
         }
     }
 

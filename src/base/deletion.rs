@@ -13,6 +13,9 @@ use crate::limits::TIMESTAMP_AHEAD_MAX;
 use crate::matcher::Matcher;
 use crate::time::nanos;
 
+/// Stands for a query that no store has any more. It matches nothing, so no build erases a record for it.
+const LOST_QUERY: &str = r#"{query="lost", query!="lost"}"#;
+
 /// Returns the newest timestamp that a stored record can have. A request without an end covers it, because senders' clocks may be ahead.
 pub fn newest_timestamp(now: i64) -> i64 {
     now.saturating_add(nanos(TIMESTAMP_AHEAD_MAX))
@@ -103,10 +106,22 @@ impl DeleteRequest {
         Self { erase_at, renewed: Some(renewed), ..self }
     }
 
-    /// Makes the grace period last until an operator confirms or cancels the request.
+    /// Makes the grace period last until an operator confirms or cancels the request. A finished one is opened again,
+    /// without its query and its offsets.
     #[must_use]
     pub fn hold(self) -> Self {
-        Self { erase_at: i64::MAX, ..self }
+        let lost = || DeleteSelection {
+            query: LOST_QUERY.to_owned(),
+            restriction: Vec::new(),
+            ends: Vec::new(),
+            original: None,
+        };
+        Self { erase_at: i64::MAX, stage: DeleteStage::Hidden(self.selection().cloned().unwrap_or_else(lost)), ..self }
+    }
+
+    /// Returns true if the request's records are back and cannot be told from the others, so reads of its range must fail.
+    pub fn has_lost_query(&self) -> bool {
+        self.is_held() && self.selection().is_some_and(|selection| selection.query == LOST_QUERY)
     }
 
     pub fn is_held(&self) -> bool {

@@ -33,6 +33,7 @@ pub struct Deletion {
     time: RangeInclusive<i64>,
     /// Each shard's first offset that is not affected. `None` means that all offsets are.
     ends: Option<Vec<u64>>,
+    has_lost_query: bool,
 }
 
 /// Omits the query, which may quote a secret.
@@ -65,7 +66,9 @@ impl Deletion {
             });
         };
         logs.matchers.extend(selection.restriction.iter().cloned());
-        Self::new(Some(request.tenant.clone()), logs, request.start..=request.end, Some(selection.ends.clone()))
+        let deletion =
+            Self::new(Some(request.tenant.clone()), logs, request.start..=request.end, Some(selection.ends.clone()))?;
+        Ok(Self { has_lost_query: request.has_lost_query(), ..deletion })
     }
 
     /// Returns the records of a rule's streams, whatever their age. The caller applies it only to segments that have wholly expired.
@@ -81,7 +84,7 @@ impl Deletion {
         ends: Option<Vec<u64>>,
     ) -> Result<Self, QueryError> {
         let (selector, pipeline) = (CompiledStreamSelector::new(&logs.matchers)?, LogPipeline::new(&logs.stages)?);
-        Ok(Self { tenant, logs, selector, pipeline, time, ends })
+        Ok(Self { tenant, logs, selector, pipeline, time, ends, has_lost_query: false })
     }
 
     /// Returns the offsets of a shard that may be affected. A shard that was added after the request has none.
@@ -93,6 +96,21 @@ impl Deletion {
     /// Returns true if some of these records may be deleted, judging by their offsets and times.
     pub fn overlaps(&self, shard: ShardId, span: &RecordsSummary) -> bool {
         self.offsets(shard).overlaps(span) && span.overlaps(&self.time)
+    }
+
+    /// Fails if the request has lost its query, and a scan that `may_read` its offsets and times could return its records.
+    pub(crate) fn check_readable(
+        &self,
+        shard: ShardId,
+        may_read: impl Fn(&RecordsSummary) -> bool,
+    ) -> Result<(), QueryError> {
+        let Some(last_offset) = self.offsets(shard).end.checked_sub(1).filter(|_| self.has_lost_query) else {
+            return Ok(());
+        };
+        let (start, end) = self.time.clone().into_inner();
+        let span =
+            RecordsSummary { last_offset, min_timestamp: start, max_timestamp: end, ..RecordsSummary::default() };
+        if may_read(&span) { Err(QueryError::DeleteUnapplied { start, end }) } else { Ok(()) }
     }
 
     /// Returns true if records of this tenant may be deleted.

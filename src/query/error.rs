@@ -4,6 +4,7 @@
 
 use millpond_base::class::ErrorClass;
 use millpond_base::id::ShardId;
+use millpond_base::time::to_rfc3339;
 use millpond_base::versioned::VersionedDecodeError;
 use millpond_storage::segment::DamagedRecordRange;
 use serde::{Deserialize, Serialize};
@@ -269,6 +270,12 @@ pub enum QueryError {
     /// The actor or task running the query stopped.
     #[error("the query was interrupted by an internal restart; retry it")]
     Cancelled,
+    /// The query overlaps a delete request that has lost its query. Such a request needs cluster version 11.
+    #[error(
+        "a restore has brought back deleted records between {:.0} and {:.0}; that range cannot be read until their delete request is \
+         repeated. See `millpond delete list`", to_rfc3339(*start), to_rfc3339(*end)
+    )]
+    DeleteUnapplied { start: i64, end: i64 },
 }
 
 impl QueryError {
@@ -311,6 +318,7 @@ impl QueryError {
             | Self::Memory { .. }
             | Self::AnswerTooLarge { .. }
             | Self::UpgradeUnfinished
+            | Self::DeleteUnapplied { .. }
             | Self::Removed { .. } => ErrorClass::Refuse,
             Self::Storage { .. }
             | Self::Unavailable { .. }

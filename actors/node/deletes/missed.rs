@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use millpond_core::backup::{RestoreProgress, inherited_ends};
+use millpond_core::backup::{RestoreProgress, SavedDelete, inherited_ends};
 use millpond_core::cluster::Versioned;
 use millpond_core::id::ShardId;
 use millpond_core::limits::{TIER_OWNER_INTERVAL, TIER_OWNER_RETRY};
@@ -39,9 +39,7 @@ impl Job for MissedDeletes {
 /// Takes over one request and records that, so that a cancellation lasts. Returns the pause before the next search, if one is needed.
 async fn search(worker: &Worker, restore: Versioned<RestoreProgress>) -> Result<Option<Duration>, JobError> {
     let (context, mut progress) = (worker.context(), restore.value.clone());
-    let RestoreProgress {
-        finished: true, origin: Some(origin), awaits_tier: Some(seen), updated, lost_deletes, ..
-    } = &mut progress
+    let RestoreProgress { finished: true, origin: Some(origin), awaits_tier: Some(seen), updated, .. } = &mut progress
     else {
         return Ok(None);
     };
@@ -51,14 +49,17 @@ async fn search(worker: &Worker, restore: Versioned<RestoreProgress>) -> Result<
     let new = new.filter(|it| it.request.selection().is_some() || it.request.created > origin.began);
     match foreign_deletes(cluster.catalogue(), new.cloned().collect()).map_err(JobError::failed)?.pop() {
         Some(missed) => {
-            let id = missed.id.clone();
-            if missed.request.selection().is_some() {
-                let missed = missed.within(&inherited_ends(cluster.catalogue()).map_err(JobError::failed)?);
-                worker.storage.hold_delete(missed).await.map_err(JobError::failed)?;
-            } else {
-                lost_deletes.insert(id.clone(), context.now());
+            let (id, mut request) = (missed.id.clone(), missed.request.hold());
+            if request.has_lost_query() {
+                // Reads of what senders write now must go on.
+                request.end = request.end.min(origin.newest.unwrap_or(i64::MAX));
             }
-            tracing::warn!(id, "a restore has missed a delete request; see `millpond status`");
+            if request.start <= request.end {
+                let inherited = inherited_ends(cluster.catalogue()).map_err(JobError::failed)?;
+                let held = SavedDelete { request, ..missed }.within(&inherited);
+                worker.storage.inherit_delete(held).await.map_err(JobError::failed)?;
+                tracing::warn!(id, "a restore has missed a delete request; see `millpond status`");
+            }
             seen.insert(id);
         }
         None if tier.is_partial => return Err(JobError::failed("a part of the tier cannot be read")),

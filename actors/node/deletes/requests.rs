@@ -64,6 +64,8 @@ pub enum DeleteError {
          among the restored ones. Make a narrower request and cancel this one, or pass --accept-data-loss"
     )]
     CoversLaterRecords { id: String },
+    #[error("the query of delete request {id} is gone; repeat it with `millpond delete`, and then cancel this one")]
+    QueryLost { id: String },
     #[error("nothing was changed, because {0}; try again")]
     Unavailable(String),
     /// The change may have been made, or was made but is not in effect everywhere yet.
@@ -79,6 +81,20 @@ pub enum StoreDelivery {
     Confirmed,
     /// The tier or a backup store is slow or down, and gets the change later.
     Pending,
+}
+
+/// Tells the operator what to do about a held request.
+pub(crate) fn held_advice(id: &str, request: &DeleteRequest) -> String {
+    if request.has_lost_query() {
+        return format!(
+            "a restore has brought back the records of delete request {id}, whose query is gone, so reads of its range fail; repeat it \
+             with `millpond delete`, unless a copy made it, and then run `millpond delete cancel {id}`"
+        );
+    }
+    format!(
+        "a restore has missed delete request {id}, whose records are now hidden but not erased; run `millpond delete confirm {id}`, or \
+         `millpond delete cancel {id}` if it was cancelled or a copy made it"
+    )
 }
 
 impl StorageHandle {
@@ -134,11 +150,6 @@ impl StorageHandle {
         Ok(())
     }
 
-    /// Hides the records of another cluster's request, without erasing them.
-    pub(super) async fn hold_delete(&self, saved: SavedDelete) -> Result<(), DeleteError> {
-        self.inherit_delete(SavedDelete { request: saved.request.hold(), ..saved }).await
-    }
-
     /// Starts the grace period of a held request. Does nothing to another.
     pub(super) async fn confirm_delete(
         &self,
@@ -149,6 +160,9 @@ impl StorageHandle {
         if !request.value.is_held() {
             return Ok(StoreDelivery::Confirmed);
         }
+        if request.value.has_lost_query() {
+            return Err(DeleteError::QueryLost { id });
+        }
         let is_exact = covers_only_restored(self.current_cluster().await?.catalogue(), &request.value);
         if !accepts_loss && !is_exact.map_err(|error| DeleteError::Unavailable(error.to_string()))? {
             return Err(DeleteError::CoversLaterRecords { id });
@@ -157,7 +171,8 @@ impl StorageHandle {
         self.publish(&id, request.replace(&self.with_new_times(request.value.clone())), is_confirmed).await
     }
 
-    async fn inherit_delete(&self, saved: SavedDelete) -> Result<(), DeleteError> {
+    /// Takes over a request. One that is held stays so.
+    pub(super) async fn inherit_delete(&self, saved: SavedDelete) -> Result<(), DeleteError> {
         let SavedDelete { id, request, .. } = saved;
         let Some(mut selection) = request.selection().cloned() else { return Ok(()) };
         Deletion::of_request(&request, &selection)?;

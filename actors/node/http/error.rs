@@ -124,6 +124,7 @@ impl From<QueryError> for RequestError {
             | QueryError::Memory { .. }
             | QueryError::AnswerTooLarge { .. } => StatusCode::BAD_REQUEST,
             QueryError::UpgradeUnfinished => StatusCode::CONFLICT,
+            QueryError::DeleteUnapplied { .. } => StatusCode::UNPROCESSABLE_ENTITY,
             QueryError::Removed { .. } => StatusCode::GONE,
             QueryError::TooManyTails { .. } | QueryError::TooManyQueries { .. } | QueryError::Busy { .. } => {
                 StatusCode::TOO_MANY_REQUESTS

@@ -1,11 +1,10 @@
 //! Summarizes this node's local and tiered data and the cluster's delete requests, from local state.
 
 use millpond_api::status::{PendingDeletesReport, StorageSummary, TierReport};
-use millpond_core::backup::RestoreProgress;
 use millpond_core::deletion::DeleteRequest;
-use millpond_core::time::nanos;
 
 use super::StorageHandle;
+use crate::deletes::requests::held_advice;
 use crate::runtime::timestamp;
 
 impl StorageHandle {
@@ -42,30 +41,13 @@ impl StorageHandle {
             let requests = cluster.catalogue().all::<DeleteRequest>().map_err(|error| error.to_string())?;
             overdue = requests.iter().filter(|request| request.value.is_overdue(now)).count();
         }
-        let held = active.held.iter().map(|id| {
-            format!(
-                "a restore has missed delete request {id}, whose records are now hidden but not erased; run `millpond delete confirm \
-                 {id}`, or `millpond delete cancel {id}` if it was cancelled or a copy made it. It also covers matching records \
-                 that senders wrote before the restore ended"
-            )
-        });
+        let held = active.held.iter().map(|(id, request)| held_advice(id, request));
         let sharing_error = self.progress.lock().sharing_error.clone();
-        let errors: Vec<_> = held.chain(self.lost_deletes()).chain(sharing_error).collect();
+        let errors: Vec<_> = held.chain(sharing_error).collect();
         Ok(PendingDeletesReport {
             pending: active.open,
             overdue,
             error: (!errors.is_empty()).then(|| errors.join("; ")),
-        })
-    }
-
-    /// Nothing shows that such a request was repeated, so it is named for as long as a new one may take.
-    fn lost_deletes(&self) -> Option<String> {
-        let since = self.now().saturating_sub(nanos(self.context.config().cluster.deletes.deadline.0));
-        let restores = self.context.state.cluster().current().catalogue().all::<RestoreProgress>().ok()?;
-        let lost = restores.into_iter().flat_map(|restore| restore.value.lost_deletes);
-        let ids = lost.filter(|(_, found)| *found > since).map(|(id, _)| id).collect::<Vec<_>>().join(", ");
-        (!ids.is_empty()).then(|| {
-            format!("a restore has brought back the records of finished delete requests; repeat them, unless you have: {ids}")
         })
     }
 }

@@ -394,6 +394,7 @@ impl ShardScan {
         let (&ShardView { shard, first, end, .. }, pending, paused) = (view, PendingQueue::new(), None);
         let (stats, pruning, required) = (ScanStats::default(), PruningStats::default(), operator.required());
         let stream_filter = StreamFilter::new(request, selectors, shard, &deleted)?;
+        stream_filter.check_readable(|span| span.last_offset >= first.0 && operator.may_hold(span))?;
         let tier =
             TierReads::new(&required, matches!(operator, ScanOperator::Collect(_) | ScanOperator::DetectFields(..)));
         let (offsets, splitter) = match extent {

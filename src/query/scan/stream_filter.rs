@@ -113,6 +113,11 @@ impl StreamFilter {
         Ok(Self { tenant, selectors, hidden, cache: PerStreamCache::default(), labeler, shard, deletions })
     }
 
+    /// Fails if the query may read deleted records that cannot be hidden.
+    pub(super) fn check_readable(&self, may_read: impl Fn(&RecordsSummary) -> bool) -> Result<(), QueryError> {
+        self.deletions.iter().try_for_each(|deletion| deletion.check_readable(self.shard, &may_read))
+    }
+
     /// Returns true if a delete request may cover some of the records in `span` that the query reads.
     pub(super) fn may_have_deleted<'s>(
         &mut self,

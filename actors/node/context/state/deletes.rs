@@ -48,8 +48,8 @@ pub struct ActiveDeletes {
     pub open: usize,
     /// The earliest deadline among them.
     pub deadline: Option<i64>,
-    /// The id of one among them that waits for an operator.
-    pub held: Option<String>,
+    /// One among them that waits for an operator, and its id.
+    pub held: Option<(String, DeleteRequest)>,
     /// The requests of `hidden` by id, each with the offsets at which it ends. Nothing else that a request selects can change.
     compiled: BTreeMap<String, (Vec<u64>, Arc<Deletion>)>,
 }
@@ -71,7 +71,7 @@ impl ActiveDeletes {
                     active.to_erase.extend(deletion.clone());
                 }
                 DeleteStage::Purging { through } => active.purging.add(*version, through),
-                DeleteStage::Hidden(_) if request.is_held() => active.held = Some(name.clone()),
+                DeleteStage::Hidden(_) if request.is_held() => active.held = Some((name.clone(), request.clone())),
                 DeleteStage::Hidden(_) | DeleteStage::Done { .. } => {}
             }
             deletions.extend(deletion);

@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use super::SECOND;
 use crate::backup::deletes::backups_holding;
+use crate::deletes::requests::held_advice;
 use crate::http::auth::caller_identity;
 use crate::http::common::headers::tenant_header;
 use crate::http::common::params::RequestParams;
@@ -83,13 +84,9 @@ impl Listing {
     }
 
     /// Returns the percentage, of which erasing and purging each count for half, and the unfinished steps.
-    fn progress(&self, Versioned { version, value: request, .. }: &Versioned<DeleteRequest>) -> (u8, Vec<String>) {
+    fn progress(&self, Versioned { name, version, value: request }: &Versioned<DeleteRequest>) -> (u8, Vec<String>) {
         let (base, ErasureProgress { done, mut waiting }) = match request.stage {
-            DeleteStage::Hidden(_) if request.is_held() => {
-                let step =
-                    "a restore has missed this request; run `millpond delete confirm` or `millpond delete cancel`";
-                return (0, vec![step.to_owned()]);
-            }
+            DeleteStage::Hidden(_) if request.is_held() => return (0, vec![held_advice(name, request)]),
             DeleteStage::Hidden(_) if self.now < request.erase_at => {
                 let is_missing = self.is_published && self.reports.values().all(|report| report.described < *version);
                 let step = "this cluster has not published the request to the tier yet, so an attachment may miss it";
@@ -120,7 +117,7 @@ impl Listing {
             id: versioned.name.clone(),
             tenant: request.tenant.clone(),
             requested_by: request.requested_by.clone(),
-            query: request.selection().map(|selection| selection.query.clone()),
+            query: request.selection().filter(|_| !request.has_lost_query()).map(|selection| selection.query.clone()),
             start: to_rfc3339(request.start).to_string(),
             end: to_rfc3339(request.end).to_string(),
             stage,
@@ -177,7 +174,7 @@ pub(super) async fn loki(storage: StorageHandle, request: Request) -> Result<Res
             request_id: &versioned.name,
             start_time: request.start.div_euclid(SECOND),
             end_time: request.end.div_euclid(SECOND),
-            query: request.selection().map_or("", |selection| &selection.query),
+            query: request.selection().filter(|_| !request.has_lost_query()).map_or("", |selection| &selection.query),
             status: match request.stage {
                 DeleteStage::Hidden(_) => "received".to_owned(),
                 DeleteStage::Erasing { .. } | DeleteStage::Purging { .. } => {

@@ -41,9 +41,10 @@ impl From<DeleteError> for RequestError {
     fn from(error: DeleteError) -> Self {
         let status = match error {
             DeleteError::Query(error) => return error.into(),
-            DeleteError::TooLong { .. } | DeleteError::TooLate { .. } | DeleteError::CoversLaterRecords { .. } => {
-                StatusCode::BAD_REQUEST
-            }
+            DeleteError::TooLong { .. }
+            | DeleteError::TooLate { .. }
+            | DeleteError::CoversLaterRecords { .. }
+            | DeleteError::QueryLost { .. } => StatusCode::BAD_REQUEST,
             DeleteError::UpgradeUnfinished => StatusCode::CONFLICT,
             DeleteError::TooMany { .. } => StatusCode::TOO_MANY_REQUESTS,
             DeleteError::NotFound { .. } => StatusCode::NOT_FOUND,

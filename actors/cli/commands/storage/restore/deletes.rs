@@ -39,6 +39,8 @@ pub(super) struct Requests<'a> {
     saved_by_target: Vec<SavedDelete>,
     /// Those that the target lists.
     pub(super) target: Vec<SavedDelete>,
+    /// The ids of those that a store has only without their queries.
+    lost: BTreeSet<String>,
     tier: SourceTier,
 }
 
@@ -63,8 +65,12 @@ impl<'a> Requests<'a> {
         }
         let saved_by_target = saved_by(target.cluster, &[]).await?;
         let mut source = saved_deletes(store, manifest.cluster()).await?;
+        let is_lost = |saved: &mut SavedDelete| saved.request.has_lost_query();
+        let lost = source.extract_if(.., is_lost).chain(relatives.extract_if(.., is_lost)).map(|it| it.id).collect();
         // Either the store has missed these or the tier their cancellation, so the operator is asked.
-        for published in tier.all_deletes().filter(|it| it.request.selection().is_some()) {
+        for published in
+            tier.all_deletes().filter(|it| it.request.selection().is_some() && !it.request.has_lost_query())
+        {
             if source.iter().chain(&relatives).all(|saved| saved.id != published.id) {
                 let is_own = published.cluster == manifest.cluster().0;
                 relatives.push(if is_own {
@@ -82,7 +88,7 @@ impl<'a> Requests<'a> {
             (saved.request.is_held() || manifest.deletes.is_some() && horizon.disowns(saved)) && !is_finished(&saved.id)
         });
         relatives.extend(disowned.map(|saved| saved.for_backup(manifest.ended)));
-        Ok(Self { manifest, source, relatives, saved_by_target, target: listed, tier })
+        Ok(Self { manifest, source, relatives, saved_by_target, target: listed, lost, tier })
     }
 
     /// Says so if the target's tier may be an empty mount point, or if the store may be an older copy unnoticed.
@@ -138,6 +144,7 @@ impl<'a> Requests<'a> {
             if it.cluster == manifest.cluster().0 { manifest.may_hold(it) } else { it.request.created > manifest.began }
         };
         lost.extend(self.tier.all_deletes().filter(is_later).map(|it| it.id.clone()).filter(is_missing));
+        lost.extend(self.lost.iter().filter(|id| is_missing(id)).cloned());
         let listed = |ids: &BTreeSet<String>| escaped(&Vec::from_iter(ids.iter().map(String::as_str)).join(", "));
         if !doubtful.is_empty() {
             eprintln!(
@@ -243,7 +250,11 @@ impl<'a> Requests<'a> {
 
     /// If the target must search its tier again, returns the ids of the requests that the restore has seen and does not apply.
     pub(super) fn awaits_tier(&self, applied: &BTreeSet<String>) -> Option<BTreeSet<String>> {
-        let seen = self.ids().into_iter().chain(self.tier.all_deletes().map(|saved| saved.id.clone()));
+        let seen = self
+            .ids()
+            .into_iter()
+            .chain(self.lost.clone())
+            .chain(self.tier.all_deletes().map(|saved| saved.id.clone()));
         (self.tier.is_partial || self.tier.deletes.is_none()).then(|| seen.filter(|id| !applied.contains(id)).collect())
     }
 
