@@ -87,6 +87,16 @@ impl Source {
         self.world.start_node(1).await;
     }
 
+    async fn lose_and_attach_without_deletes(&mut self) {
+        self.world.cluster.node(1).kill().unwrap();
+        fs::remove_dir_all(&self.world.cluster.node(1).data).unwrap();
+        let attach = ["store", "attach", "--config", &self.world.path_of("node-1.toml"), "--accept-missing-deletes"];
+        let refusal = run_failing(&attach[..4], &[]).await;
+        assert!(refusal.contains("would lack the delete requests"), "{refusal}");
+        self.world.run(&attach).await;
+        self.world.start_node(1).await;
+    }
+
     async fn refused_backup(&self) -> String {
         run_failing(&["backup", "run", &url(&self.path("backups")), "--node", &self.world.url(1)], &[]).await
     }

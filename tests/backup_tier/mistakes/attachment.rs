@@ -205,8 +205,10 @@ async fn a_request_that_only_a_backup_store_has_is_taken_over_by_an_attachment_o
         let place = source.path(if is_mounted { "backups" } else { "away" });
         fs::rename(source.path("backups"), &place).unwrap();
         source.wait_until_attachable(if is_mounted { &request } else { "unreadable or empty" }).await;
-        source.lose_and_attach().await;
-        if !is_mounted {
+        if is_mounted {
+            source.lose_and_attach().await;
+        } else {
+            source.lose_and_attach_without_deletes().await;
             source.assert_refused(&["adopt", &tier, "--later-deletes", "apply"], "unreadable or empty").await;
             fs::rename(&place, source.path("backups")).unwrap();
             source.assert_refused(&["adopt", &tier], &request).await;
@@ -234,13 +236,13 @@ async fn an_attachment_revives_no_cancelled_request_and_asks_about_those_of_an_e
     source.wait_for_description(&cancelled, false).await;
     source.world.cluster.node(1).kill().unwrap();
     copy_dir(&source.path("missed"), &source.path("backups/deletes"));
-    source.lose_and_attach().await;
+    source.lose_and_attach_without_deletes().await;
     assert_eq!(records_of(&source.world, "api").await.len(), 2 * EACH);
 
     let request = source.delete_marked().await;
     source.back_up(1, "backups").await;
     source.wait_until_attachable(&request).await;
-    source.lose_and_attach().await;
+    source.lose_and_attach_without_deletes().await;
     source.assert_refused(&["adopt", &tier], &request).await;
     source.change_store(&["adopt", &tier, "--later-deletes", "apply"]).await.unwrap();
     assert_eq!(records_of(&source.world, "api").await.len(), EACH);

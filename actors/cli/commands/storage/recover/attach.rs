@@ -36,6 +36,9 @@ pub(crate) struct Args {
     /// Go on without the shards whose description is missing or damaged
     #[arg(long)]
     accept_data_loss: bool,
+    /// Go on although a backup store is unreadable, or has delete requests that the tier lacks. Their records come back
+    #[arg(long)]
+    accept_missing_deletes: bool,
     /// Show the report, and stop
     #[arg(long)]
     dry_run: bool,
@@ -63,6 +66,11 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
             ensure!(
                 args.accept_data_loss || plan.shards.iter().all(Option::is_some),
                 "some shards cannot be read; restore a backup instead, or pass --accept-data-loss. Nothing was attached"
+            );
+            ensure!(
+                args.accept_missing_deletes || plan.unread_stores.is_empty() && plan.later_deletes.is_empty(),
+                "the new cluster would lack the delete requests named above, and serve their records. Restore access to any unreadable \
+                 store, or pass --accept-missing-deletes and keep clients out until you have adopted the stores. Nothing was attached"
             );
             confirm(args.yes, "\nThe data directory becomes a new cluster.")?;
             plan.execute(now())?
