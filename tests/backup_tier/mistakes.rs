@@ -3,6 +3,7 @@
 mod adoption;
 mod attachment;
 mod keys;
+mod missed_deletes;
 mod mounts;
 mod moves;
 mod repairs;

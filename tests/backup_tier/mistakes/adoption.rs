@@ -139,47 +139,6 @@ async fn a_restore_finds_the_request_of_an_ancestor_that_only_the_tier_has() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_in_a_tier_that_is_mounted_after_the_restore_hide_their_records_until_they_are_decided() {
-    let mut source = Source::start(1, "0s").await;
-    source.back_up(1, "backups").await;
-    copy_dir(&source.path("backups"), &source.path("offsite"));
-    let finished = source.delete_marked().await;
-    source.wait_for_request("the request is done", is_done).await;
-    let kept = records_of(&source.world, "api").await.len() + 1;
-    source.restart(|_, settings| settings.replace("grace = \"0s\"", "grace = \"1h\"")).await;
-    let (cancelled, confirmed) = (source.delete_marked().await, source.delete_marked().await);
-    source.wait_for_description(&confirmed, true).await;
-    source.restart(lose).await;
-    fs::rename(source.path("tier"), source.path("share")).unwrap();
-    fs::create_dir_all(source.path("tier")).unwrap();
-    source.restart(|_, settings| settings.replace("grace = \"1h\"", "grace = '0s'")).await;
-    let node = source.world.url(1);
-    run_ok(&["restore", "--from", &url(&source.path("offsite")), "--to", &node], &[]).await;
-    let stream =
-        serde_json::json!({ "stream": { "service_name": "api" }, "values": [[(now() - DAY).to_string(), MARKER]] });
-    let backfill = serde_json::json!({ "streams": [stream] }).to_string();
-    assert_eq!(source.world.post(1, "/loki/api/v1/push", "application/json", backfill).await.status, 204);
-
-    fs::rename(source.path("share"), source.path("tier")).unwrap();
-    for id in [&cancelled, &confirmed] {
-        source.wait_for_request("the request is held", |request| request.id == *id).await;
-    }
-    source.wait_for_status("now hidden but not erased").await;
-    source.wait_for_status(&format!("repeat them, unless you have: {finished}")).await;
-    assert_eq!(records_of(&source.world, "api").await.len(), kept);
-    source.back_up(1, "later").await;
-    let other = TestCluster::start(1, "").await;
-    let refusal = run_failing(&["restore", "--from", &url(&source.path("later")), "--to", &other.url(1)], &[]).await;
-    assert!(refusal.contains("--later-deletes") && refusal.contains(&cancelled), "{refusal}");
-
-    run_ok(&["delete", "confirm", &confirmed, "--node", &node], &[]).await;
-    run_ok(&["delete", "status", &confirmed, "--wait", "--node", &node], &[]).await;
-    // Without a grace period, this succeeds only if the request is still held.
-    run_ok(&["delete", "cancel", &cancelled, "--node", &node], &[]).await;
-    assert_eq!(records_of(&source.world, "api").await.len(), kept);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_says_so_if_it_cannot_read_the_old_tier() {
     let mut source = Source::start(1, "1h").await;
     source.back_up(1, "backups").await;
