@@ -77,6 +77,8 @@ error_codes! {
     KeyReused = "key_reused",
     /// 422: an operator cancelled the query.
     QueryCancelled = "query_cancelled",
+    /// 422: a restore has brought back deleted records in the query's range.
+    DeleteUnapplied = "delete_unapplied",
 }
 
 impl ErrorCode {

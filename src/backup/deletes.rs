@@ -211,6 +211,23 @@ impl SavedDelete {
     }
 }
 
+/// Tells the operator what to do about a held request.
+#[must_use]
+pub fn held_advice(id: &str, request: &DeleteRequest) -> String {
+    if request.has_lost_query() {
+        return format!(
+            "a restore has brought back the records of delete request {id}, whose query is gone, so reads of its range fail; repeat it \
+             with `millpond delete`, unless a copy made it, and then run `millpond delete cancel {id}`. A new request \
+             also deletes matching records that have arrived since"
+        );
+    }
+    format!(
+        "a restore has missed delete request {id}, whose records are now hidden but not erased; run `millpond delete confirm {id}`, or \
+         `millpond delete cancel {id}` if it was cancelled or a copy made it. It also hides matching records that \
+         senders stored among the restored ones"
+    )
+}
+
 /// The clusters that were restored from the backups in a store or recovered from another, as pairs of the source and the target.
 #[derive(Clone, Debug, Default)]
 pub struct Lineage(pub Vec<(ClusterId, ClusterId)>);

@@ -46,7 +46,7 @@ mod tests;
 pub mod wire;
 
 pub use access::{BackupAccess, BackupRuleGroup, BackupToken, TenantLimitsRestorePlan};
-pub use deletes::{BackupHorizon, DeletesAtBackup, Lineage, SavedDelete, SavedDeleteChange, reconcile};
+pub use deletes::{BackupHorizon, DeletesAtBackup, Lineage, SavedDelete, SavedDeleteChange, held_advice, reconcile};
 pub use error::BackupError;
 pub use expire::{backups_to_retire, is_garbage, is_retired_manifest_held};
 pub use image::{DownloadedSegment, describe_tier_object};

@@ -64,6 +64,9 @@ pub struct RestoreProgress {
     /// The number of records that were stored, once the restore is finished.
     #[serde(default)]
     pub stored: u64,
+    /// The latest timestamp in the segments that are done.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newest: Option<i64>,
     /// `None` if the restore began below cluster version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<RestoreOrigin>,
@@ -104,9 +107,6 @@ pub struct RestoreOrigin {
     pub ends: Vec<u64>,
     /// When the backup began, in nanoseconds since the Unix epoch.
     pub began: i64,
-    /// The latest timestamp among its records.
-    #[serde(default)]
-    pub newest: Option<i64>,
 }
 
 impl RestoreOrigin {
@@ -123,7 +123,6 @@ impl RestoreOrigin {
             later_offsets: Vec::new(),
             ends: ends.collect(),
             began,
-            newest: manifest.shards.iter().flat_map(|shard| &shard.segments).map(|segment| segment.latest).max(),
         }
     }
 

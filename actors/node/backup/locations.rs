@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use millpond_core::backup::SavedDelete;
 use millpond_core::cluster::{CatalogueValue, ClusterCommand, ClusterState, UndecodableObject, Versioned};
 use millpond_core::config::{BackupStoreUrl, Config};
-use millpond_core::id::{NodeId, ShardId};
+use millpond_core::id::{ClusterId, NodeId, ShardId};
 use millpond_core::limits::{ACCESS_APPLIED_WITHIN, BACKUP_DELETES_DEADLINE, MAINTENANCE_INTERVAL};
 use millpond_core::recovery::description::ClusterDescription;
 use millpond_store::StoreOptions;
@@ -185,20 +185,24 @@ pub(super) async fn unless_silent<T>(
     store::unless_silent(patience, responds, work).await
 }
 
-/// Returns the delete requests that concern a described cluster in its backup stores, and the URLs of those that cannot be read.
-pub(crate) async fn deletes_of(config: &Config, described: &ClusterDescription) -> (Vec<SavedDelete>, Vec<String>) {
+/// Returns the delete requests that concern a cluster in these backup stores, and the URLs of those that cannot be read.
+pub(crate) async fn deletes_of(
+    config: &Config,
+    cluster: ClusterId,
+    stores: &[String],
+) -> (Vec<SavedDelete>, Vec<String>) {
     let read = |url: String| async move {
         let url = BackupStoreUrl::try_from(url).ok()?;
         let read = async {
             let store = open_with(config, url.clone(), StoreOptions::default()).await.ok()?;
-            let saved = store.deletes_concerning(described.cluster).await.ok()?;
+            let saved = store.deletes_concerning(cluster).await.ok()?;
             (!store.is_unused().await.ok()?).then_some(saved)
         };
         unless_silent(config, &url, BACKUP_DELETES_DEADLINE, read).await?
     };
-    let reads: Vec<_> = described.backup_stores.iter().cloned().map(read).collect();
+    let reads: Vec<_> = stores.iter().cloned().map(read).collect();
     let (mut saved, mut unread) = (Vec::new(), Vec::new());
-    for (url, found) in described.backup_stores.iter().zip(join_all(reads).await) {
+    for (url, found) in stores.iter().zip(join_all(reads).await) {
         if found.as_ref().is_none_or(|found| found.iter().any(Result::is_err)) {
             unread.push(url.clone());
         }

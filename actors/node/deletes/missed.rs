@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use millpond_core::backup::{RestoreProgress, SavedDelete, inherited_ends};
 use millpond_core::cluster::Versioned;
-use millpond_core::id::ShardId;
+use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits::{TIER_OWNER_INTERVAL, TIER_OWNER_RETRY};
 use millpond_core::recovery::foreign_deletes;
 use tokio::time::Instant;
 
-use crate::backup::source_tier;
+use crate::backup::{locations, source_tier};
 use crate::maintenance::job::{Backoff, Job, JobError, Worker};
 use crate::metadata::catalogue::change_catalogue;
 
@@ -39,7 +39,8 @@ impl Job for MissedDeletes {
 /// Takes over one request and records that, so that a cancellation lasts. Returns the pause before the next search, if one is needed.
 async fn search(worker: &Worker, restore: Versioned<RestoreProgress>) -> Result<Option<Duration>, JobError> {
     let (context, mut progress) = (worker.context(), restore.value.clone());
-    let RestoreProgress { finished: true, origin: Some(origin), awaits_tier: Some(seen), updated, .. } = &mut progress
+    let RestoreProgress { finished: true, origin: Some(origin), awaits_tier: Some(seen), updated, newest, .. } =
+        &mut progress
     else {
         return Ok(None);
     };
@@ -49,10 +50,11 @@ async fn search(worker: &Worker, restore: Versioned<RestoreProgress>) -> Result<
     let new = new.filter(|it| it.request.selection().is_some() || it.request.created > origin.began);
     match foreign_deletes(cluster.catalogue(), new.cloned().collect()).map_err(JobError::failed)?.pop() {
         Some(missed) => {
+            let missed = with_query(worker, missed).await?;
             let (id, mut request) = (missed.id.clone(), missed.request.hold());
             if request.has_lost_query() {
                 // Reads of what senders write now must go on.
-                request.end = request.end.min(origin.newest.unwrap_or(i64::MAX));
+                request.end = request.end.min(newest.unwrap_or(i64::MAX));
             }
             if request.start <= request.end {
                 let inherited = inherited_ends(cluster.catalogue()).map_err(JobError::failed)?;
@@ -70,4 +72,16 @@ async fn search(worker: &Worker, restore: Versioned<RestoreProgress>) -> Result<
     }
     change_catalogue(context, restore.replace(&progress)).await.map_err(JobError::failed)?;
     Ok(Some(Duration::ZERO))
+}
+
+/// A backup store keeps the query of a finished request for as long as one of its backups has the records.
+async fn with_query(worker: &Worker, missed: SavedDelete) -> Result<SavedDelete, JobError> {
+    let has_query = |saved: &SavedDelete| saved.request.selection().is_some() && !saved.request.has_lost_query();
+    if has_query(&missed) {
+        return Ok(missed);
+    }
+    let stores = locations::known_urls(&worker.context().state.cluster().current()).map_err(JobError::failed)?;
+    let stores: Vec<_> = stores.iter().map(ToString::to_string).collect();
+    let (copies, _) = locations::deletes_of(&worker.context().config(), ClusterId(missed.cluster), &stores).await;
+    Ok(copies.into_iter().find(|copy| copy.id == missed.id && has_query(copy)).unwrap_or(missed))
 }

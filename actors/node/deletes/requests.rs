@@ -60,7 +60,7 @@ pub enum DeleteError {
     )]
     TooLate { id: String },
     #[error(
-        "delete request {id} would also erase any matching records that arrived after it was made, because such records are stored \
+        "delete request {id} would also erase any matching records that arrived after it was made, and some may be stored \
          among the restored ones. Make a narrower request and cancel this one, or pass --accept-data-loss"
     )]
     CoversLaterRecords { id: String },
@@ -81,20 +81,6 @@ pub enum StoreDelivery {
     Confirmed,
     /// The tier or a backup store is slow or down, and gets the change later.
     Pending,
-}
-
-/// Tells the operator what to do about a held request.
-pub(crate) fn held_advice(id: &str, request: &DeleteRequest) -> String {
-    if request.has_lost_query() {
-        return format!(
-            "a restore has brought back the records of delete request {id}, whose query is gone, so reads of its range fail; repeat it \
-             with `millpond delete`, unless a copy made it, and then run `millpond delete cancel {id}`"
-        );
-    }
-    format!(
-        "a restore has missed delete request {id}, whose records are now hidden but not erased; run `millpond delete confirm {id}`, or \
-         `millpond delete cancel {id}` if it was cancelled or a copy made it"
-    )
 }
 
 impl StorageHandle {

@@ -124,7 +124,9 @@ impl From<QueryError> for RequestError {
             | QueryError::Memory { .. }
             | QueryError::AnswerTooLarge { .. } => StatusCode::BAD_REQUEST,
             QueryError::UpgradeUnfinished => StatusCode::CONFLICT,
-            QueryError::DeleteUnapplied { .. } => StatusCode::UNPROCESSABLE_ENTITY,
+            QueryError::DeleteUnapplied { .. } => {
+                return Self::new(StatusCode::UNPROCESSABLE_ENTITY, error).with_code(ErrorCode::DeleteUnapplied);
+            }
             QueryError::Removed { .. } => StatusCode::GONE,
             QueryError::TooManyTails { .. } | QueryError::TooManyQueries { .. } | QueryError::Busy { .. } => {
                 StatusCode::TOO_MANY_REQUESTS

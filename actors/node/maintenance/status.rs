@@ -1,10 +1,10 @@
 //! Summarizes this node's local and tiered data and the cluster's delete requests, from local state.
 
 use millpond_api::status::{PendingDeletesReport, StorageSummary, TierReport};
+use millpond_core::backup::held_advice;
 use millpond_core::deletion::DeleteRequest;
 
 use super::StorageHandle;
-use crate::deletes::requests::held_advice;
 use crate::runtime::timestamp;
 
 impl StorageHandle {

@@ -104,7 +104,7 @@ pub async fn attach(config: Config, wanted: &str) -> Result<Attachment, AttachEr
     if cluster.initial_shards != config.cluster.shards {
         return Err(AttachError::ShardCount(cluster.initial_shards));
     }
-    let (saved, unread_stores) = deletes_of(&config, &cluster).await;
+    let (saved, unread_stores) = deletes_of(&config, cluster.cluster, &cluster.backup_stores).await;
     let later_deletes = cluster.add_later_deletes(&saved);
     // A request that does not compile would fail every query of the new cluster.
     for saved in cluster.deletes.iter().filter(|saved| saved.request.selection().is_some()) {

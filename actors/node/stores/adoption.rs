@@ -252,7 +252,7 @@ impl StorageHandle {
         if !is_attached && !foreign_deletes(cluster.catalogue(), other.deletes.clone())?.iter().any(lacks_query) {
             return Ok(Default::default());
         }
-        let (copies, unread) = locations::deletes_of(&self.context.config(), other).await;
+        let (copies, unread) = locations::deletes_of(&self.context.config(), other.cluster, &other.backup_stores).await;
         let needs_all = is_attached && request.later_deletes != Some(LaterDeletes::Ignore) && !request.accept_data_loss;
         if let Some(url) = unread.first().filter(|_| needs_all) {
             return Err(Refused(format!(

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use millpond_api::deletes::{DeleteReport, DeleteStageReport, DeletesReport};
 use millpond_core::access::Principal;
+use millpond_core::backup::held_advice;
 use millpond_core::cluster::{ClusterState, ErasureProgress, StorageReports, Versioned};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::time::to_rfc3339;
@@ -14,7 +15,6 @@ use serde::Serialize;
 
 use super::SECOND;
 use crate::backup::deletes::backups_holding;
-use crate::deletes::requests::held_advice;
 use crate::http::auth::caller_identity;
 use crate::http::common::headers::tenant_header;
 use crate::http::common::params::RequestParams;

@@ -228,6 +228,7 @@ impl RestoreJob<'_> {
                 }
             }
         }
+        self.change(|state| state.progress.newest = state.progress.newest.max(Some(entry.latest)));
         cursor.passed += 1;
         self.pass(cursor, entry.bytes, left_out, lost).await
     }
