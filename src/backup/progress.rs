@@ -157,6 +157,12 @@ impl RestoreOrigin {
         url.rsplit('/').next() == own.as_deref()
     }
 
+    /// See [`BackupHistory::unsearched_since`].
+    #[must_use]
+    pub fn unsearched_since(&self) -> Option<i64> {
+        self.history.as_ref()?.unsearched_since
+    }
+
     /// Returns the backup's cluster, then its ancestors.
     pub fn clusters(self) -> impl Iterator<Item = ClusterId> {
         let earlier = self.history.unwrap_or_default().ancestors.into_iter();
@@ -209,19 +215,28 @@ pub fn ancestors(catalogue: &Catalogue) -> Result<BTreeSet<ClusterId>, Undecodab
     Ok(restored.flat_map(RestoreOrigin::clusters).chain(recovered).collect())
 }
 
-/// Returns the ids of the delete requests that a cluster's restores and recoveries have applied or taken over.
+/// Returns the ids of the delete requests that a cluster's restores and recoveries have applied or taken over, unless they are held.
 pub fn inherited_delete_ids(catalogue: &Catalogue) -> Result<BTreeSet<String>, UndecodableObject> {
     let recoveries = catalogue.recoveries()?;
     // A recovery lists only the requests that were open.
     let recovered_at = recoveries.last().map(|recovery| recovery.at);
-    let earlier = catalogue.all::<DeleteRequest>()?.into_iter().filter(|it| Some(it.value.created) <= recovered_at);
+    let (held, decided): (Vec<_>, Vec<_>) =
+        catalogue.all::<DeleteRequest>()?.into_iter().partition(|it| it.value.is_held());
+    let earlier = decided.into_iter().filter(|it| Some(it.value.created) <= recovered_at);
     let mut ids: BTreeSet<String> = earlier.map(|request| request.name).collect();
     ids.extend(recoveries.into_iter().flat_map(|recovery| recovery.deletes));
     for restore in catalogue.all::<RestoreProgress>()? {
         ids.extend(restore.value.deletes);
         ids.extend(restore.value.origin.and_then(|origin| origin.history).unwrap_or_default().inherited_deletes);
     }
+    ids.retain(|id| held.iter().all(|request| request.name != *id));
     Ok(ids)
+}
+
+/// Returns the finished restores for which a cluster still searches its tier.
+pub fn unsearched_restores(catalogue: &Catalogue) -> Result<Vec<RestoreProgress>, UndecodableObject> {
+    let restores = catalogue.all::<RestoreProgress>()?.into_iter().map(|restore| restore.value);
+    Ok(restores.filter(|restore| restore.finished && restore.awaits_tier.is_some()).collect())
 }
 
 /// Returns the ends of the records that a cluster had after its last restore, and after its last recovery if that came later.

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::access::TenantLimits;
-use crate::backup::{BackupRetention, SavedDelete};
+use crate::backup::{BackupRetention, RestoreProgress, SavedDelete};
 use crate::cluster::Recovery;
 use crate::consumer::SavedGroup;
 use crate::deletion::DeleteStage;
@@ -61,6 +61,9 @@ pub struct ClusterDescription {
     pub groups: Vec<SavedGroup>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waits: Vec<RuleWait>,
+    /// An attachment continues their search for missed delete requests.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsearched_restores: Vec<RestoreProgress>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

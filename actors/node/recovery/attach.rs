@@ -199,6 +199,7 @@ impl AttachPlan {
         changes.extend(stores.map(|url| origin_command(url, self.config.cluster.name.as_str())));
         let groups = old.groups.iter().map(|group| GroupOffsets::at_start(group, old.shards, now));
         changes.extend(groups.map(|offsets| ClusterCommand::create_object(&offsets.group.object_name(), &offsets)));
+        changes.extend(old.unsearched_restores.iter().map(|it| ClusterCommand::create_object(&it.backup, it)));
         changes.extend(continue_waits(empty, &old.waits, now));
         changes.push(RepeatedOffsets(Some(recovery.ends.clone())).store(empty));
         // An earlier attachment of this tier has resumed at the same offset.

@@ -11,6 +11,28 @@ impl Source {
         source
     }
 
+    /// Also returns the request, and the number of records that it has left.
+    async fn restored_without_finished_request() -> (Self, String, usize) {
+        let mut source = Self::with_offsite_copy("0s").await;
+        let finished = source.delete_marked().await;
+        source.wait_for_request("the request is done", is_done).await;
+        let kept = records_of(&source.world, "api").await.len();
+        source.lose_and_unmount_tier().await;
+        source.restore_offsite().await;
+        (source, finished, kept)
+    }
+
+    fn lose_queries(&self) {
+        fs::remove_dir_all(self.path("backups/deletes")).unwrap();
+    }
+
+    /// Tiers the restored records into the mount point, as if the old tier were lost.
+    async fn tier_anew(&mut self) {
+        self.restart(|_, settings| settings.replace("after = \"1d\"", "after = '1s'")).await;
+        self.change_store(&["adopt", &url(&self.path("tier"))]).await.unwrap();
+        self.wait_until_attachable("80 records").await;
+    }
+
     async fn lose_and_unmount_tier(&mut self) {
         self.restart(lose).await;
         fs::rename(self.path("tier"), self.path("share")).unwrap();
@@ -98,12 +120,8 @@ async fn a_second_restore_applies_a_missed_request_only_to_the_records_of_the_fi
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_range_of_a_finished_request_is_neither_read_nor_restored_until_it_is_repeated() {
-    let mut source = Source::with_offsite_copy("0s").await;
-    let finished = source.delete_marked().await;
-    source.wait_for_request("the request is done", is_done).await;
-    let kept = records_of(&source.world, "api").await;
-    source.lose_and_unmount_tier().await;
-    source.restore_offsite().await;
+    let (source, finished, kept) = Source::restored_without_finished_request().await;
+    source.lose_queries();
     source.mount_tier_with(&[&finished]).await;
     source.wait_for_status("whose query is gone").await;
 
@@ -123,5 +141,40 @@ async fn the_range_of_a_finished_request_is_neither_read_nor_restored_until_it_i
     source.delete_marked().await;
     source.wait_for_request("the repeated request is done", is_done).await;
     run_ok(&["delete", "cancel", &finished, "--node", &node], &[]).await;
-    assert_eq!(records_of(&source.world, "api").await, kept);
+    assert_eq!(records_of(&source.world, "api").await.len(), kept);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_finished_request_gets_its_query_from_the_original_backup_store() {
+    let (source, finished, kept) = Source::restored_without_finished_request().await;
+    source.backfill().await;
+    source.mount_tier_with(&[&finished]).await;
+    assert_eq!(records_of(&source.world, "api").await.len(), kept + 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_restore_continues_the_search_of_the_first() {
+    let (mut source, finished, _) = Source::restored_without_finished_request().await;
+    source.back_up(1, "later").await;
+    source.restart(lose).await;
+    let restore = ["restore", "--from", &url(&source.path("later")), "--to", &source.world.url(1)];
+    run_ok(&restore, &[]).await;
+    source.mount_tier_with(&[&finished]).await;
+    source.restart(lose).await;
+    assert!(run_failing(&restore, &[]).await.contains(&finished));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_attachment_continues_the_search_of_a_restore_and_its_backups_do_not_pass_for_complete() {
+    let (mut source, finished, _) = Source::restored_without_finished_request().await;
+    source.lose_queries();
+    source.tier_anew().await;
+    source.lose_and_attach().await;
+    copy_dir(&source.path("share"), &source.path("tier"));
+    source.restart(|_, settings| settings).await;
+    source.wait_for_status("whose query is gone").await;
+    source.back_up(1, "later").await;
+    let other = TestCluster::start(1, "").await;
+    let refusal = run_failing(&["restore", "--from", &url(&source.path("later")), "--to", &other.url(1)], &[]).await;
+    assert!(refusal.contains(&format!("brings their records back: {finished}")), "{refusal}");
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use millpond_core::backup::{SavedDelete, ancestors};
+use millpond_core::backup::{SavedDelete, ancestors, unsearched_restores};
 use millpond_core::cluster::{ClusterState, UndecodableObject};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::id::{ClusterId, ClusterVersion, RaftIndex, ShardId};
@@ -111,6 +111,7 @@ impl StorageHandle {
             ancestors: ancestors(catalogue)?,
             waits: self.context.settings().waits(),
             groups: GroupOffsets::saved(catalogue)?,
+            unsearched_restores: unsearched_restores(catalogue)?,
         })
     }
 
