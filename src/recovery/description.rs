@@ -48,6 +48,9 @@ pub struct ClusterDescription {
     /// The entry that last changed them.
     #[serde(default)]
     pub deletes_version: RaftIndex,
+    /// The ids of the requests that its restores and recoveries have applied.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub inherited_deletes: BTreeSet<String>,
     pub recoveries: Vec<Recovery>,
     pub offset_base: OffsetBase,
     /// The directories of other tiers that may have the cluster's records, as URLs.
@@ -155,7 +158,7 @@ impl ClusterDescription {
                 self.deletes.push(saved);
             }
         }
-        others.retain(|it| known.insert(it.id.clone()));
+        others.retain(|it| !self.inherited_deletes.contains(&it.id) && known.insert(it.id.clone()));
         others
     }
 

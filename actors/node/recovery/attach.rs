@@ -175,7 +175,7 @@ impl AttachPlan {
             survivors: [].into(),
             ends: shards.iter().map(|shard| first_local(&shard.bundles, shard.first).0).collect(),
             resumed: resumed.0,
-            deletes: old.deletes.iter().map(|saved| saved.id.clone()).collect(),
+            deletes: old.deletes.iter().map(|saved| saved.id.clone()).chain(old.inherited_deletes.clone()).collect(),
             ancestors: old.ancestors.clone(),
         };
         let (indexes, grace) = (vec![FIRST_INDEX; shards.len()], self.config.cluster.deletes.grace.0);

@@ -356,7 +356,7 @@ async fn an_adoption_names_the_backup_store_that_it_passed_over() {
     source.back_up(1, "backups").await;
     source.wait_until_attachable("40 records").await;
     fs::rename(source.path("backups"), source.path("away")).unwrap();
-    source.lose_and_attach().await;
+    source.lose_and_attach_without_deletes().await;
     let [tier, backups] = ["tier", "backups"].map(|name| url(&source.path(name)));
     let output =
         source.world.run(&["store", "adopt", &tier, "--accept-data-loss", "--node", &source.world.url(1)]).await;

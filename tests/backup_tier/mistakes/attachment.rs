@@ -247,3 +247,21 @@ async fn an_attachment_revives_no_cancelled_request_and_asks_about_those_of_an_e
     source.change_store(&["adopt", &tier, "--later-deletes", "apply"]).await.unwrap();
     assert_eq!(records_of(&source.world, "api").await.len(), EACH);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_attachment_remembers_the_requests_that_a_restore_has_applied() {
+    let mut source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    source.delete_marked().await;
+    source.wait_for_saved_requests(1).await;
+    let ([backups, tier], node) = (["backups", "tier"].map(|name| url(&source.path(name))), source.world.url(1));
+    source.restart(|data, settings| lose(data, settings).replace("\"1d\"", "\"1s\"")).await;
+    let old = files(&source.path("tier"), ".blocks").remove(0);
+    run_ok(&["restore", "--from", &backups, "--to", &node], &[]).await;
+    fs::remove_dir_all(old.ancestors().nth(3).unwrap()).unwrap();
+    source.wait_until_attachable("40 records").await;
+    source.lose_and_attach().await;
+    source.change_store(&["adopt", &tier]).await.unwrap();
+    let (id, _) = source.back_up(1, "backups").await;
+    assert_eq!(source.restore(&id).await.0.len(), 2 * EACH);
+}

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use millpond_core::backup::{SavedDelete, ancestors, unsearched_restores};
+use millpond_core::backup::{SavedDelete, ancestors, inherited_delete_ids, unsearched_restores};
 use millpond_core::cluster::{ClusterState, UndecodableObject};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::id::{ClusterId, ClusterVersion, RaftIndex, ShardId};
@@ -104,6 +104,7 @@ impl StorageHandle {
             tenants: cluster.access().tenants().clone(),
             deletes: catalogue.all()?.into_iter().map(|request| SavedDelete::new(id, request)).collect(),
             deletes_version: catalogue.version::<DeleteRequest>(),
+            inherited_deletes: inherited_delete_ids(catalogue)?,
             recoveries: catalogue.recoveries()?,
             offset_base: OffsetBase::of(catalogue)?,
             former_tiers: FormerTier::urls(catalogue)?,
