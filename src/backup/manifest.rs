@@ -59,6 +59,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::progress::UnsearchedDeletes;
 use super::{BackupAccess, BackupError, BackupHorizon, BackupListEntry, DeletesAtBackup, SavedDelete};
 use crate::deletion::OriginalEnds;
 use crate::deletion::newest_timestamp;
@@ -131,9 +132,8 @@ pub struct BackupHistory {
     /// Where those records end. An earlier request of another cluster does not reach further.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inherited_ends: Vec<OriginalEnds>,
-    /// If the cluster had not searched the tier of an ancestor, the time after which it may have missed requests.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unsearched_since: Option<i64>,
+    #[serde(default, skip_serializing_if = "UnsearchedDeletes::is_empty")]
+    pub unsearched: UnsearchedDeletes,
     /// What the cluster adds to a record's offset for Kafka's clients.
     pub offset_base: u64,
     /// The ids of the backups whose restores into the cluster were unfinished when this one began.

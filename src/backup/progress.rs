@@ -5,6 +5,7 @@
 //! segments. Records sent after the last update are sent again with the same idempotency keys.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -157,16 +158,43 @@ impl RestoreOrigin {
         url.rsplit('/').next() == own.as_deref()
     }
 
-    /// See [`BackupHistory::unsearched_since`].
-    #[must_use]
-    pub fn unsearched_since(&self) -> Option<i64> {
-        self.history.as_ref()?.unsearched_since
-    }
-
     /// Returns the backup's cluster, then its ancestors.
     pub fn clusters(self) -> impl Iterator<Item = ClusterId> {
         let earlier = self.history.unwrap_or_default().ancestors.into_iter();
         [self.cluster].into_iter().chain(earlier.filter_map(|id| u128::from_str_radix(&id, 16).ok())).map(ClusterId)
+    }
+}
+
+/// The delete requests that a cluster may have missed, because its restores or those of its ancestors have not read the old tier.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnsearchedDeletes {
+    /// From the start of each backup to the end of its restore.
+    periods: Vec<RangeInclusive<i64>>,
+    /// The ids of those that an operator has been asked about.
+    seen: BTreeSet<String>,
+}
+
+impl UnsearchedDeletes {
+    #[must_use]
+    pub fn of(restores: &[RestoreProgress]) -> Self {
+        let mut all = Self::default();
+        for RestoreProgress { origin, awaits_tier, updated, .. } in restores {
+            let (Some(origin), Some(seen)) = (origin, awaits_tier) else { continue };
+            let earlier = origin.history.clone().unwrap_or_default().unsearched;
+            all.periods.extend(earlier.periods.into_iter().chain([origin.began..=*updated]));
+            all.seen.extend(earlier.seen.into_iter().chain(seen.clone()));
+        }
+        all
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.periods.is_empty()
+    }
+
+    #[must_use]
+    pub fn includes(&self, saved: &SavedDelete) -> bool {
+        !self.seen.contains(&saved.id) && self.periods.iter().any(|period| period.contains(&saved.request.created))
     }
 }
 
@@ -185,9 +213,9 @@ pub struct RestoreHistory {
 /// What the target of a restore finds in its tier store about the first cluster in the parameter `source`. The others are its ancestors.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceTier {
-    /// The delete requests of that cluster and of its successors, if any of them has described itself there.
+    /// The delete requests of that cluster and of those that have recovered or attached it, if any of them has described itself there.
     pub deletes: Option<Vec<SavedDelete>>,
-    /// Those of its ancestors, and of their other successors.
+    /// Those of its other relatives.
     #[serde(default)]
     pub deletes_of_relatives: Vec<SavedDelete>,
     /// The store's URL, if no other cluster has markers in it.

@@ -17,7 +17,8 @@ use millpond_api::backup::{BackupCounts, BackupReport};
 use millpond_core::backup::wire::{ExtendedRequest, ScrubRequest, SealRequest, SealResponse, ShardTier};
 use millpond_core::backup::{
     BackupAccess, BackupHistory, BackupManifest, BackupSegmentEntry, BackupShardEntry, DeletesAtBackup,
-    RestoreProgress, SegmentBackupAction, ancestors, chain, inherited_delete_ids, inherited_ends, unsearched_restores,
+    RestoreProgress, SegmentBackupAction, UnsearchedDeletes, ancestors, chain, inherited_delete_ids, inherited_ends,
+    unsearched_restores,
 };
 use millpond_core::class::ErrorClass;
 use millpond_core::cluster::{ClusterState, UndecodableObject};
@@ -259,7 +260,6 @@ fn history(
     inherited.extend(erased.into_iter().map(|request| request.name));
     let restores = catalogue.all::<RestoreProgress>()?;
     let restored_tier = restores.into_iter().find_map(|restore| restore.value.origin?.history?.used_tier);
-    let unsearched = unsearched_restores(catalogue)?.into_iter().filter_map(|restore| restore.origin);
     Ok(BackupHistory {
         tiers: FormerTier::urls(catalogue)?.into_iter().chain(context.tier.directory_url()).collect(),
         own_directory: own.map(|directory| directory.id.to_string()),
@@ -268,7 +268,7 @@ fn history(
         ancestors: ancestors(catalogue)?.iter().map(ToString::to_string).collect(),
         inherited_deletes: inherited.into_iter().collect(),
         inherited_ends: inherited_ends(catalogue)?,
-        unsearched_since: unsearched.map(|origin| origin.unsearched_since().unwrap_or(origin.began)).min(),
+        unsearched: UnsearchedDeletes::of(&unsearched_restores(catalogue)?),
         offset_base: OffsetBase::of(catalogue)?.0,
         waiting_retention: super::waiting_retention(context),
         unfinished_restores: Vec::new(),

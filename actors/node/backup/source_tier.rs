@@ -42,10 +42,13 @@ async fn search_tier(
         |other: &ClusterDescription, id: &ClusterId| other.cluster == *id || other.ancestors.contains(id);
     while let Some(other) = descriptions.next().await {
         match other {
-            Ok(Some(other)) if descends_from(&other, source) => {
+            // A cluster that was restored from it, as for a drill, does not have its later requests.
+            Ok(Some(other))
+                if other.cluster == *source || other.recoveries.iter().any(|it| it.predecessor == *source) =>
+            {
                 found.deletes.get_or_insert_default().extend(other.deletes)
             }
-            Ok(Some(other)) if ancestors.iter().any(|it| descends_from(&other, it)) => {
+            Ok(Some(other)) if ancestors.iter().chain([source]).any(|it| descends_from(&other, it)) => {
                 found.deletes_of_relatives.extend(other.deletes)
             }
             Ok(_) => {}

@@ -47,8 +47,9 @@ async fn search(worker: &Worker, restore: Versioned<RestoreProgress>) -> Result<
     let tier = source_tier::find(context, &origin.clone().clusters().collect::<Vec<_>>()).await;
     let cluster = context.state.cluster().current();
     let new = tier.all_deletes().filter(|it| it.request.created <= *updated && !seen.contains(&it.id));
-    let since = origin.unsearched_since().unwrap_or(origin.began);
-    let new = new.filter(|it| it.request.selection().is_some() || it.request.created > since);
+    let earlier = origin.history.clone().unwrap_or_default().unsearched;
+    let new =
+        new.filter(|it| it.request.selection().is_some() || it.request.created > origin.began || earlier.includes(it));
     match foreign_deletes(cluster.catalogue(), new.cloned().collect()).map_err(JobError::failed)?.pop() {
         Some(missed) => {
             let missed = with_query(worker, missed).await?;
@@ -68,7 +69,7 @@ async fn search(worker: &Worker, restore: Versioned<RestoreProgress>) -> Result<
         None if tier.is_partial => return Err(JobError::failed("a part of the tier cannot be read")),
         // The old tier may yet be mounted or copied here.
         None if tier.unused_share().is_some() => return Ok(Some(TIER_OWNER_RETRY)),
-        None if tier.deletes.is_none() || origin.unsearched_since().is_some() => return Ok(Some(TIER_OWNER_INTERVAL)),
+        None if tier.deletes.is_none() || !earlier.is_empty() => return Ok(Some(TIER_OWNER_INTERVAL)),
         None => progress.awaits_tier = None,
     }
     change_catalogue(context, restore.replace(&progress)).await.map_err(JobError::failed)?;

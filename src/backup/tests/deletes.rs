@@ -138,3 +138,22 @@ fn an_object_of_the_tier_describes_its_segment() {
     assert_eq!(describe_tier_object(SHARD, entry.meta().offsets(), &object), Some(entry.meta()));
     assert_eq!(describe_tier_object(SHARD, entry.meta().offsets(), &object.slice(1..)), None);
 }
+
+#[test]
+fn only_undecided_requests_from_before_the_end_of_an_unsearched_restore_count_as_missed() {
+    let restore = |began, unsearched, seen: &str| {
+        let history = Some(BackupHistory { unsearched, ..BackupHistory::default() });
+        let backup = BackupManifest { began, history, ..manifest("backup", CLUSTER, &[]) };
+        let (origin, awaits_tier) = (Some(RestoreOrigin::new(&backup, String::new())), Some([seen.to_owned()].into()));
+        UnsearchedDeletes::of(&[RestoreProgress {
+            origin,
+            awaits_tier,
+            ..RestoreProgress::new("backup", CLUSTER, began + 10)
+        }])
+    };
+    let made_at =
+        |created| SavedDelete { request: DeleteRequest { created, ..request(1, "done").value }, ..saved(1, true) };
+    let second = restore(30, restore(10, UnsearchedDeletes::default(), "other"), "other");
+    assert_eq!([5, 15, 25, 35, 45].map(|time| second.includes(&made_at(time))), [false, true, false, true, false]);
+    assert!(!restore(50, second, "r").includes(&made_at(15)));
+}

@@ -178,3 +178,14 @@ async fn an_attachment_continues_the_search_of_a_restore_and_its_backups_do_not_
     let refusal = run_failing(&["restore", "--from", &url(&source.path("later")), "--to", &other.url(1)], &[]).await;
     assert!(refusal.contains(&format!("brings their records back: {finished}")), "{refusal}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_tier_of_a_drill_does_not_pass_for_the_old_tier() {
+    let (mut source, finished, _) = Source::restored_without_finished_request().await;
+    source.tier_anew().await;
+    source.restart(lose).await;
+    source.restore_offsite().await;
+    copy_dir(&source.path("share"), &source.path("tier"));
+    source.restart(|_, settings| settings).await;
+    source.wait_for_request("the request is held", |request| request.id == finished).await;
+}

@@ -140,9 +140,13 @@ impl<'a> Requests<'a> {
             doubtful.append(&mut lost);
         }
         // An older copy of the store has no sign of the requests since.
-        let since = self.unsearched_since().unwrap_or(manifest.began);
         let is_later = |it: &&SavedDelete| {
-            if it.cluster == manifest.cluster().0 { manifest.may_hold(it) } else { it.request.created > since }
+            if it.cluster == manifest.cluster().0 {
+                manifest.may_hold(it)
+            } else {
+                it.request.created > manifest.began
+                    || manifest.history.iter().any(|history| history.unsearched.includes(it))
+            }
         };
         lost.extend(self.tier.all_deletes().filter(is_later).map(|it| it.id.clone()).filter(is_missing));
         lost.extend(self.lost.iter().filter(|id| is_missing(id)).cloned());
@@ -256,12 +260,9 @@ impl<'a> Requests<'a> {
             .into_iter()
             .chain(self.lost.clone())
             .chain(self.tier.all_deletes().map(|saved| saved.id.clone()));
-        (self.tier.is_partial || self.tier.deletes.is_none() || self.unsearched_since().is_some())
+        let is_inherited = self.manifest.history.iter().any(|history| !history.unsearched.is_empty());
+        (self.tier.is_partial || self.tier.deletes.is_none() || is_inherited)
             .then(|| seen.filter(|id| !applied.contains(id)).collect())
-    }
-
-    fn unsearched_since(&self) -> Option<i64> {
-        self.manifest.history.as_ref()?.unsearched_since
     }
 
     pub(super) fn ids(&self) -> BTreeSet<String> {
