@@ -128,10 +128,16 @@ async fn settle_inherited(
     recoveries: &[Recovery],
     requests: &[Versioned<DeleteRequest>],
 ) -> Result<(), BackupStoreError> {
-    for recovery in recoveries.iter().filter(|recovery| !recovery.deletes.is_empty()) {
+    for (at, recovery) in recoveries.iter().enumerate().filter(|(_, recovery)| !recovery.deletes.is_empty()) {
+        let may_be_drill = recoveries[at..].iter().any(|later| later.is_of_copy);
         let saved = store.saved_deletes(recovery.predecessor).await?.into_iter().flatten();
         for saved in saved.filter(|saved| !saved.is_final && recovery.deletes.contains(&saved.id)) {
             match requests.iter().find(|request| request.name == saved.id).map(|request| &request.value.stage) {
+                // A restore asks about a held request.
+                None if may_be_drill && !saved.request.is_held() => {
+                    store.save_delete(&SavedDelete { request: saved.request.hold(), ..saved }).await?;
+                }
+                _ if may_be_drill => {}
                 None => store.remove_saved_delete(recovery.predecessor, &saved.id).await?,
                 Some(DeleteStage::Hidden(_)) => {}
                 Some(_) => store.save_delete(&SavedDelete { is_final: true, ..saved }).await?,

@@ -265,3 +265,25 @@ async fn an_attachment_remembers_the_requests_that_a_restore_has_applied() {
     let (id, _) = source.back_up(1, "backups").await;
     assert_eq!(source.restore(&id).await.0.len(), 2 * EACH);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_asks_about_a_request_that_was_cancelled_on_a_copy_of_the_tier() {
+    let mut source = Source::start(1, "1h").await;
+    source.back_up(1, "backups").await;
+    let request = source.delete_marked().await;
+    source.wait_for_description(&request, true).await;
+    source.wait_until_attachable("40 records").await;
+    source.world.cluster.node(1).kill().unwrap();
+    copy_dir(&source.path("tier"), &source.path("copy"));
+    let [tier, copy, backups] = ["tier", "copy", "backups"].map(|name| url(&source.path(name)));
+    let file = source.world.path_of("cluster.toml");
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace(&tier, &copy)).unwrap();
+    source.lose_and_attach().await;
+    source.change_store(&["adopt", &copy]).await.unwrap();
+    source.world.run(&["delete", "cancel", &request, "--node", &source.world.url(1)]).await;
+    let is_held =
+        async || containing(&source.path("backups/deletes"), &i64::MAX.to_string()).pop().ok_or_else(String::new);
+    wait_until("the store has the cancellation", WAIT_TIMEOUT, is_held).await;
+    let other = TestCluster::start(1, "").await;
+    assert!(run_failing(&["restore", "--from", &backups, "--to", &other.url(1)], &[]).await.contains(&request));
+}
