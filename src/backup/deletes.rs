@@ -216,9 +216,8 @@ impl SavedDelete {
 pub fn held_advice(id: &str, request: &DeleteRequest) -> String {
     if request.has_lost_query() {
         return format!(
-            "a restore has brought back the records of delete request {id}, whose query is gone, so reads of its range fail; repeat it \
-             with `millpond delete`, unless a copy made it, and then run `millpond delete cancel {id}`. A new request \
-             also deletes matching records that have arrived since"
+            "a restore has brought back the records of delete request {id}, whose query is gone, so reads of its range fail; run \
+             `millpond delete confirm {id} --query QUERY`, or `millpond delete cancel {id}` if a copy made it"
         );
     }
     format!(

@@ -132,6 +132,9 @@ pub struct BackupHistory {
     /// Where those records end. An earlier request of another cluster does not reach further.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inherited_ends: Vec<OriginalEnds>,
+    /// See [`super::mixed_until`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mixed_until: Option<i64>,
     #[serde(default, skip_serializing_if = "UnsearchedDeletes::is_empty")]
     pub unsearched: UnsearchedDeletes,
     /// What the cluster adds to a record's offset for Kafka's clients.

@@ -58,7 +58,7 @@ pub use manifest::{
 pub use pass::ReferencePass;
 pub use plan::{LostSegments, ReuseRule, SegmentBackupAction, StoredObject, chain, plan};
 pub use progress::{
-    RestoreHistory, RestoreOrigin, RestoreProgress, SourceTier, UnsearchedDeletes, ancestors, covers_only_restored,
-    inherited_delete_ids, inherited_ends, unsearched_restores,
+    RestoreHistory, RestoreOrigin, RestoreProgress, SourceTier, UnsearchedDeletes, ancestors, inherited_delete_ids,
+    inherited_ends, mixed_until, unsearched_restores,
 };
 pub use succession::Succession;

@@ -279,12 +279,14 @@ pub fn inherited_ends(catalogue: &Catalogue) -> Result<Vec<OriginalEnds>, Undeco
     Ok(restored.into_iter().chain(recovered).collect())
 }
 
-/// Returns true if a request covers no other offsets than those of a restored backup that is older than the request.
-pub fn covers_only_restored(catalogue: &Catalogue, request: &DeleteRequest) -> Result<bool, UndecodableObject> {
-    let covered = request.selection().map(|it| it.ends.iter().copied().fold(0, u64::saturating_add));
-    let [restore] = &catalogue.all::<RestoreProgress>()?[..] else { return Ok(false) };
-    let RestoreProgress { origin, stored, .. } = &restore.value;
-    Ok(covered == Some(*stored) && origin.as_ref().is_some_and(|origin| origin.began < request.created))
+/// Returns the time until which records arrived that offsets cannot tell from the restored ones. An earlier request of another cluster may
+/// cover more than it did there. `None` if the cluster knows of no restore.
+pub fn mixed_until(catalogue: &Catalogue) -> Result<Option<i64>, UndecodableObject> {
+    let all = RepeatedOffsets::of(catalogue)?.0.map(|ends| ends.into_iter().fold(0, u64::saturating_add));
+    let until = |RestoreProgress { origin, stored, updated, .. }| {
+        origin.filter(|_| all == Some(stored)).map_or(updated, |origin| origin.began)
+    };
+    Ok(catalogue.all()?.into_iter().map(|restore| until(restore.value)).max())
 }
 
 impl RestoreProgress {

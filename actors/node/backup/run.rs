@@ -18,7 +18,7 @@ use millpond_core::backup::wire::{ExtendedRequest, ScrubRequest, SealRequest, Se
 use millpond_core::backup::{
     BackupAccess, BackupHistory, BackupManifest, BackupSegmentEntry, BackupShardEntry, DeletesAtBackup,
     RestoreProgress, SegmentBackupAction, UnsearchedDeletes, ancestors, chain, inherited_delete_ids, inherited_ends,
-    unsearched_restores,
+    mixed_until, unsearched_restores,
 };
 use millpond_core::class::ErrorClass;
 use millpond_core::cluster::{ClusterState, UndecodableObject};
@@ -268,6 +268,7 @@ fn history(
         ancestors: ancestors(catalogue)?.iter().map(ToString::to_string).collect(),
         inherited_deletes: inherited.into_iter().collect(),
         inherited_ends: inherited_ends(catalogue)?,
+        mixed_until: mixed_until(catalogue)?,
         unsearched: UnsearchedDeletes::of(&unsearched_restores(catalogue)?),
         offset_base: OffsetBase::of(catalogue)?.0,
         waiting_retention: super::waiting_retention(context),

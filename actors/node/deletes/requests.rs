@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join;
-use millpond_core::backup::{SavedDelete, covers_only_restored};
+use millpond_core::backup::{SavedDelete, mixed_until};
 use millpond_core::cluster::{
     ClusterCommand, ClusterCommandError, ClusterState, Recovery, StorageReports, UndecodableObject, Versioned,
 };
@@ -64,8 +64,10 @@ pub enum DeleteError {
          among the restored ones. Make a narrower request and cancel this one, or pass --accept-data-loss"
     )]
     CoversLaterRecords { id: String },
-    #[error("the query of delete request {id} is gone; repeat it with `millpond delete`, and then cancel this one")]
+    #[error("the query of delete request {id} is gone; repeat it with --query")]
     QueryLost { id: String },
+    #[error("delete request {id} has another query; to change it, make a new request and cancel this one")]
+    HasQuery { id: String },
     #[error("nothing was changed, because {0}; try again")]
     Unavailable(String),
     /// The change may have been made, or was made but is not in effect everywhere yet.
@@ -83,13 +85,17 @@ pub enum StoreDelivery {
     Pending,
 }
 
+fn check_query(request: &DeleteRequest, selection: &DeleteSelection) -> Result<(), DeleteError> {
+    if selection.query.len() > limits::DELETE_QUERY_BYTES_MAX {
+        return Err(DeleteError::TooLong { bytes: selection.query.len() });
+    }
+    Ok(Deletion::of_request(request, selection).map(drop)?)
+}
+
 impl StorageHandle {
     /// Creates a request and returns its ID. Its records are hidden on return.
     pub async fn create_delete(&self, new: NewDelete) -> Result<(String, StoreDelivery), DeleteError> {
         let NewDelete { tenant, requested_by, query, restriction, start, end } = new;
-        if query.len() > limits::DELETE_QUERY_BYTES_MAX {
-            return Err(DeleteError::TooLong { bytes: query.len() });
-        }
         let created = self.now();
         let (erase_at, deadline) = self.times_from(created);
         let mut selection = DeleteSelection { query, restriction, ends: Vec::new(), original: None };
@@ -104,7 +110,7 @@ impl StorageHandle {
             deadline,
             stage: DeleteStage::Hidden(selection.clone()),
         };
-        Deletion::of_request(&request, &selection)?;
+        check_query(&request, &selection)?;
         self.check_room(&request.tenant).await?;
         let ends = fence_all(&self.context, RaftIndex(0), "").await.map_err(DeleteError::Unavailable)?;
         selection.ends = ends.iter().map(|end| end.next_offset.0).collect();
@@ -136,25 +142,36 @@ impl StorageHandle {
         Ok(())
     }
 
-    /// Starts the grace period of a held request. Does nothing to another.
+    /// Starts the grace period of a held request, with `query` if its own is lost. Does nothing to another.
     pub(super) async fn confirm_delete(
         &self,
         request: &Versioned<DeleteRequest>,
+        query: Option<&str>,
         accepts_loss: bool,
     ) -> Result<StoreDelivery, DeleteError> {
         let id = request.name.clone();
-        if !request.value.is_held() {
+        let query = query.filter(|query| request.value.selection().is_none_or(|own| own.query != *query));
+        if !request.value.is_held() && query.is_none() {
             return Ok(StoreDelivery::Confirmed);
         }
-        if request.value.has_lost_query() {
-            return Err(DeleteError::QueryLost { id });
+        let mut confirmed = self.with_new_times(request.value.clone());
+        match (request.value.selection().filter(|_| request.value.has_lost_query()), query) {
+            (Some(lost), Some(query)) => {
+                let selection = DeleteSelection { query: query.to_owned(), ..lost.clone() };
+                check_query(&confirmed, &selection)?;
+                confirmed.stage = DeleteStage::Hidden(selection);
+            }
+            (Some(_), None) => return Err(DeleteError::QueryLost { id }),
+            (None, Some(_)) => return Err(DeleteError::HasQuery { id }),
+            (None, None) => {}
         }
-        let is_exact = covers_only_restored(self.current_cluster().await?.catalogue(), &request.value);
-        if !accepts_loss && !is_exact.map_err(|error| DeleteError::Unavailable(error.to_string()))? {
+        let mixed = mixed_until(self.current_cluster().await?.catalogue());
+        let mixed = mixed.map_err(|error| DeleteError::Unavailable(error.to_string()))?;
+        if !accepts_loss && mixed.is_none_or(|until| confirmed.created <= until) {
             return Err(DeleteError::CoversLaterRecords { id });
         }
         let is_confirmed = |cluster: &ClusterState| matches!(cluster.catalogue().get::<DeleteRequest>(&id), Ok(Some(it)) if !it.value.is_held());
-        self.publish(&id, request.replace(&self.with_new_times(request.value.clone())), is_confirmed).await
+        self.publish(&id, request.replace(&confirmed), is_confirmed).await
     }
 
     /// Takes over a request. One that is held stays so.

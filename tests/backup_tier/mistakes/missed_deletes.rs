@@ -97,6 +97,10 @@ async fn a_missed_request_is_not_confirmed_unasked_if_senders_wrote_before_the_r
     let confirm = ["delete", "confirm", &request, "--node", &source.world.url(1), "--accept-data-loss"];
     let refusal = run_failing(&confirm[..5], &[]).await;
     assert!(refusal.contains("would also erase"), "{refusal}");
+    source.back_up(1, "later").await;
+    let other = TestCluster::start(1, "").await;
+    let restore = ["restore", "--from", &url(&source.path("later")), "--to", &other.url(1), "--later-deletes", "apply"];
+    assert!(run_failing(&restore, &[]).await.contains("would be left out too"));
     run_ok(&confirm, &[]).await;
     source.wait_for_request("the request is done", is_done).await;
 }
@@ -138,10 +142,15 @@ async fn the_range_of_a_finished_request_is_neither_read_nor_restored_until_it_i
     let refusal = run_failing(&restore, &[]).await;
     assert!(refusal.contains(&format!("brings their records back: {finished}")), "{refusal}");
 
-    source.delete_marked().await;
+    source.backfill().await;
+    let query = format!("{{service_name=`api`}} |= `{MARKER}`");
+    let confirm = |query| ["delete", "confirm", &finished, "--query", query, "--node", &node];
+    assert!(run_failing(&confirm("{"), &[]).await.contains("parse error"));
+    run_ok(&confirm(&query), &[]).await;
+    assert_eq!(records_of(&source.world, "api").await.len(), kept + 1);
+    assert!(run_failing(&confirm("{app=`other`}"), &[]).await.contains("has another query"));
     source.wait_for_request("the repeated request is done", is_done).await;
-    run_ok(&["delete", "cancel", &finished, "--node", &node], &[]).await;
-    assert_eq!(records_of(&source.world, "api").await.len(), kept);
+    assert_eq!(records_of(&source.world, "api").await.len(), kept + 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -50,8 +50,8 @@ pub struct ActiveDeletes {
     pub deadline: Option<i64>,
     /// One among them that waits for an operator, and its id.
     pub held: Option<(String, DeleteRequest)>,
-    /// The requests of `hidden` by id, each with the offsets at which it ends. Nothing else that a request selects can change.
-    compiled: BTreeMap<String, (Vec<u64>, Arc<Deletion>)>,
+    /// The requests of `hidden` by id, each with its selection. A request's tenant and time range cannot change.
+    compiled: BTreeMap<String, (DeleteSelection, Arc<Deletion>)>,
 }
 
 impl ActiveDeletes {
@@ -63,8 +63,9 @@ impl ActiveDeletes {
             active.open += 1;
             active.deadline = Some(active.deadline.map_or(request.deadline, |earliest| earliest.min(request.deadline)));
             let deletion = request.selection().map(|selection| self.compile(name, request, selection)).transpose()?;
-            let ends = request.selection().map(|selection| selection.ends.clone());
-            active.compiled.extend(ends.zip(deletion.clone()).map(|compiled| (name.clone(), compiled)));
+            active
+                .compiled
+                .extend(request.selection().cloned().zip(deletion.clone()).map(|compiled| (name.clone(), compiled)));
             match &request.stage {
                 DeleteStage::Erasing { through, .. } => {
                     active.erasing.add(*version, through);
@@ -84,7 +85,7 @@ impl ActiveDeletes {
 
     /// Every query waits for an update, and compiling all large requests again would take seconds.
     fn compile(&self, id: &str, request: &DeleteRequest, selection: &DeleteSelection) -> Result<Arc<Deletion>, String> {
-        if let Some((_, known)) = self.compiled.get(id).filter(|(ends, _)| *ends == selection.ends) {
+        if let Some((_, known)) = self.compiled.get(id).filter(|(known, _)| known == selection) {
             return Ok(Arc::clone(known));
         }
         let deletion = Deletion::of_request(request, selection);

@@ -44,7 +44,8 @@ impl From<DeleteError> for RequestError {
             DeleteError::TooLong { .. }
             | DeleteError::TooLate { .. }
             | DeleteError::CoversLaterRecords { .. }
-            | DeleteError::QueryLost { .. } => StatusCode::BAD_REQUEST,
+            | DeleteError::QueryLost { .. }
+            | DeleteError::HasQuery { .. } => StatusCode::BAD_REQUEST,
             DeleteError::UpgradeUnfinished => StatusCode::CONFLICT,
             DeleteError::TooMany { .. } => StatusCode::TOO_MANY_REQUESTS,
             DeleteError::NotFound { .. } => StatusCode::NOT_FOUND,
@@ -55,15 +56,19 @@ impl From<DeleteError> for RequestError {
     }
 }
 
-async fn create(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
-    let principal = caller_identity(&request)?;
-    let tenant = principal.write_tenant(tenant_header(request.headers())?)?.to_owned();
-    // Loki ignores the content type of a request without a body.
-    let params = if request.body().is_end_stream() {
+/// Loki ignores the content type of a request without a body.
+async fn params_of(request: Request) -> Result<RequestParams, RequestError> {
+    Ok(if request.body().is_end_stream() {
         RequestParams::from_query(request.uri().query())?
     } else {
         RequestParams::from_request(request).await?
-    };
+    })
+}
+
+async fn create(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
+    let principal = caller_identity(&request)?;
+    let tenant = principal.write_tenant(tenant_header(request.headers())?)?.to_owned();
+    let params = params_of(request).await?;
     let query = params.get("query").ok_or_else(|| RequestError::bad_request("`query` is required"))?.to_owned();
     let (start, end) = time_range(&params, storage.now())?;
     let what = describe(&tenant, start, end);
@@ -74,10 +79,7 @@ async fn create(storage: StorageHandle, request: Request) -> Result<Response, Re
             let detail = format!("create delete request {id} for {what}");
             audited(([(DELETE_ID_HEADER, id)], changed(delivery)).into_response(), detail)
         }
-        // A parse error quotes the query.
-        Err(error @ DeleteError::Query(_)) => {
-            audited(RequestError::from(error).into_response(), format!("invalid query for {what}"))
-        }
+        Err(error @ DeleteError::Query(_)) => invalid_query(error, &what),
         Err(error) => {
             let detail = format!("delete {what}: {error}");
             audited(RequestError::from(error).into_response(), detail)
@@ -102,12 +104,19 @@ async fn cancel(storage: StorageHandle, request: Request) -> Result<Response, Re
 }
 
 async fn confirm(storage: StorageHandle, request: Request) -> Result<Response, RequestError> {
-    let (visibility, params) = (Visibility::of(&request)?, RequestParams::from_query(request.uri().query())?);
+    let (visibility, params) = (Visibility::of(&request)?, params_of(request).await?);
     let id = params.get("id").ok_or_else(|| RequestError::bad_request("`id` is required"))?;
     let found = visibility.requests(&*storage.current_cluster().await?, Some(id))?.pop().ok_or_else(unknown)?;
-    let delivery = storage.confirm_delete(&found, params.get("accept_data_loss") == Some("true")).await?;
     let what = describe(&found.value.tenant, found.value.start, found.value.end);
-    Ok(audited(changed(delivery), format!("confirm delete request {id} for {what}")))
+    match storage.confirm_delete(&found, params.get("query"), params.get("accept_data_loss") == Some("true")).await {
+        Err(error @ DeleteError::Query(_)) => Ok(invalid_query(error, &what)),
+        outcome => Ok(audited(changed(outcome?), format!("confirm delete request {id} for {what}"))),
+    }
+}
+
+/// A parse error quotes the query, so it stays out of the audit log.
+fn invalid_query(error: DeleteError, what: &str) -> Response {
+    audited(RequestError::from(error).into_response(), format!("invalid query for {what}"))
 }
 
 /// An unknown ID is not repeated in the error, because it may be a misplaced query.

@@ -44,6 +44,9 @@ enum Command {
     Confirm {
         #[command(flatten)]
         request: requests::ChangeArgs,
+        /// Its LogQL query, if no store has that any more. Include the selector of its requester's token
+        #[arg(long, value_name = "QUERY")]
+        query: Option<String>,
         /// Go on although it may also erase matching records that arrived after it was made
         #[arg(long)]
         accept_data_loss: bool,
@@ -56,7 +59,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         Some(Command::List(args)) => requests::list(&args).await?,
         Some(Command::Status(args)) => requests::status(&args).await?,
         Some(Command::Cancel(args)) => requests::cancel(&args).await?,
-        Some(Command::Confirm { request, accept_data_loss }) => requests::confirm(&request, accept_data_loss).await?,
+        Some(Command::Confirm { request, query, accept_data_loss }) => {
+            requests::confirm(&request, query.as_deref(), accept_data_loss).await?
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

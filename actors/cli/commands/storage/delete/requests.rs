@@ -124,10 +124,10 @@ pub(super) async fn cancel(args: &ChangeArgs) -> Result<()> {
     print_result(args.json, &json!({ "id": args.id, "cancelled": true }), &message)
 }
 
-pub(super) async fn confirm(args: &ChangeArgs, accepts_loss: bool) -> Result<()> {
-    let query = url_query(&[("id", &args.id), ("accept_data_loss", &accepts_loss.to_string())]);
-    let path = format!("/api/v1/deletes/confirm{query}");
-    DeleteClient::new(&args.nodes)?.send(Method::POST, &path, &[]).await?;
+pub(super) async fn confirm(args: &ChangeArgs, query: Option<&str>, accepts_loss: bool) -> Result<()> {
+    let params = url_query(&[("id", &args.id), ("accept_data_loss", &accepts_loss.to_string())]);
+    let path = format!("/api/v1/deletes/confirm{params}");
+    DeleteClient::new(&args.nodes)?.send(Method::POST, &path, query.map(|query| ("query", query)).as_slice()).await?;
     let message = format!("confirmed delete request {0}; `millpond delete status {0}` shows its progress", args.id);
     print_result(args.json, &json!({ "id": args.id, "confirmed": true }), &message)
 }

@@ -222,7 +222,11 @@ impl<'a> Requests<'a> {
     }
 
     /// Returns the ids of the requests that the restore obeys, and the records that they delete.
-    pub(super) fn compile(&self, choice: Option<LaterDeletes>) -> Result<(BTreeSet<String>, Vec<Arc<Deletion>>)> {
+    pub(super) fn compile(
+        &self,
+        choice: Option<LaterDeletes>,
+        accepts_loss: bool,
+    ) -> Result<(BTreeSet<String>, Vec<Arc<Deletion>>)> {
         let source = self.source.iter().map(|saved| saved.clone().for_backup(self.manifest.ended));
         let mut saved: Vec<_> = source.chain(self.saved_by_target.clone()).collect();
         let mut later = self.relatives.clone();
@@ -241,6 +245,15 @@ impl<'a> Requests<'a> {
                 eprintln!("note: keeping the records of this delete request:\n{}", ignored.summary())
             });
         }
+        let mixed_until = self.manifest.history.as_ref().and_then(|history| history.mixed_until);
+        let inexact: Vec<_> =
+            later.iter().filter(|it| Some(it.request.created) <= mixed_until).map(SavedDelete::summary).collect();
+        ensure!(
+            accepts_loss || inexact.is_empty(),
+            "an earlier restore has mixed the records of these requests with later ones, whose matches would be left out too. Pass \
+             `--later-deletes ignore` and make narrower requests before you let clients in, or pass --accept-data-loss:\n{}",
+            inexact.join("\n")
+        );
         saved.extend(later);
         let ids = saved.iter().chain(&self.target).map(|saved| saved.id.clone()).collect();
         for own in &self.target {

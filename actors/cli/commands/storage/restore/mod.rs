@@ -95,7 +95,8 @@ pub(crate) struct Args {
     /// `ignore` also goes on if the store has lost a request. `apply` also applies this cluster's own requests that can still be cancelled
     #[arg(long, value_name = "CHOICE")]
     later_deletes: Option<LaterDeletes>,
-    /// Go on without the records whose objects in the store are damaged or missing
+    /// Go on without the records whose objects in the store are damaged or missing, or that `--later-deletes apply` cannot tell
+    /// from deleted ones
     #[arg(long)]
     accept_data_loss: bool,
     /// Go on although the store lacks finished delete requests. Their records come back
@@ -149,7 +150,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let may_be_missing = args.accept_missing_deletes || args.later_deletes == Some(LaterDeletes::Ignore);
     requests.warn_of_tier(&args.from);
     requests.check_complete(&store, may_be_missing).await?;
-    let (ids, deletions) = requests.compile(args.later_deletes)?;
+    let (ids, deletions) = requests.compile(args.later_deletes, args.accept_data_loss)?;
     requests.name_unconfirmed();
     let mut progress = match earlier {
         Some(saved) => resume(saved, &target, args.accept_duplicates).await?,
