@@ -35,9 +35,6 @@ pub struct Recovery {
     /// The clusters whose records the predecessor had, if its catalogue is lost.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ancestors: BTreeSet<ClusterId>,
-    /// Whether it attached the tier at another URL. Adopting that does not stop the predecessor, which may still run.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_of_copy: bool,
 }
 
 impl CatalogueValue for Recovery {

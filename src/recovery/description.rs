@@ -34,9 +34,6 @@ const VERSION: u8 = 1;
 pub struct ClusterDescription {
     pub cluster: ClusterId,
     pub name: String,
-    /// The URL of the tier in which it was published.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub url: Option<String>,
     pub initial_shards: u32,
     pub shards: u32,
     pub retention: BackupRetention,

@@ -149,7 +149,6 @@ fn describe(stage: DeleteStage) -> ClusterDescription {
         Default::default();
     let (cluster, initial_shards, shards) = (ClusterId(1), 1, 1);
     ClusterDescription {
-        url: None,
         inherited_deletes: [].into(),
         unsearched_restores: Vec::new(),
         cluster,

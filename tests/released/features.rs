@@ -146,6 +146,7 @@ async fn its_stores_are_marked_and_its_tier_can_be_attached_once_the_upgrade_is_
     assert!(refused.contains("Mount the right one"), "{refused}");
 
     world.cluster.node(1).kill().unwrap();
+    fs::rename(dir.join("unmounted"), dir.join("backup")).unwrap();
     fs::remove_dir_all(&world.cluster.nodes[0].data).unwrap();
     let mut attach = tokio::process::Command::new(MILLPOND);
     let output = attach.args(["store", "attach", "--config", "node-1.toml"]).current_dir(&dir).output().await.unwrap();

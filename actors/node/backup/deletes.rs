@@ -123,13 +123,15 @@ pub(super) async fn save_in(context: &NodeContext, store: &BackupStore) -> Resul
 }
 
 /// Removes the predecessors' copies of the requests that this cluster has cancelled, and marks those that it no longer can.
+/// After an attachment, it only marks the cancelled ones as held.
 async fn settle_inherited(
     store: &BackupStore,
     recoveries: &[Recovery],
     requests: &[Versioned<DeleteRequest>],
 ) -> Result<(), BackupStoreError> {
     for (at, recovery) in recoveries.iter().enumerate().filter(|(_, recovery)| !recovery.deletes.is_empty()) {
-        let may_be_drill = recoveries[at..].iter().any(|later| later.is_of_copy);
+        // The adopted tier may be a copy, even at the same URL.
+        let may_be_drill = recoveries[at..].iter().any(Recovery::is_attachment);
         let saved = store.saved_deletes(recovery.predecessor).await?.into_iter().flatten();
         for saved in saved.filter(|saved| !saved.is_final && recovery.deletes.contains(&saved.id)) {
             match requests.iter().find(|request| request.name == saved.id).map(|request| &request.value.stage) {

@@ -177,7 +177,6 @@ impl AttachPlan {
             resumed: resumed.0,
             deletes: old.deletes.iter().map(|saved| saved.id.clone()).chain(old.inherited_deletes.clone()).collect(),
             ancestors: old.ancestors.clone(),
-            is_of_copy: old.url.as_ref().is_some_and(|url| *url != self.url),
         };
         let (indexes, grace) = (vec![FIRST_INDEX; shards.len()], self.config.cluster.deletes.grace.0);
         let inherit = |SavedDelete { id, request, .. }| {

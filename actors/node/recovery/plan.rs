@@ -308,7 +308,6 @@ impl RecoveryPlan {
 
     fn new_cluster(&self, now: i64) -> Result<ClusterState, RecoveryError> {
         let recovery = Recovery {
-            is_of_copy: false,
             predecessor: self.predecessor(),
             successor: self.successor(),
             directory: Some(self.old_directory()).filter(|directory| *directory != self.predecessor()),

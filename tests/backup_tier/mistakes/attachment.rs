@@ -13,6 +13,15 @@ impl Source {
         self.world.run(&[&attach[..], &[standby.to_str().unwrap()]].concat()).await;
     }
 
+    async fn wait_for_held_request(&self) {
+        let saved = self.path("backups/deletes");
+        wait_until("the store's only request is held", WAIT_TIMEOUT, async || {
+            let counts = [files(&saved, ".json").len(), containing(&saved, &i64::MAX.to_string()).len()];
+            if counts == [1, 1] { Ok(()) } else { Err(format!("{counts:?}")) }
+        })
+        .await;
+    }
+
     pub(super) async fn wait_for_description(&self, request: &str, is_named: bool) {
         let holds = async || {
             let found = containing(&self.path("tier"), request);
@@ -23,7 +32,7 @@ impl Source {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_that_an_attached_cluster_cancels_no_longer_applies_to_the_old_backups() {
+async fn a_restore_of_an_old_backup_asks_about_a_request_that_an_attached_cluster_has_cancelled() {
     let mut source = Source::start(1, "1h").await;
     let (original, (id, _)) = (records_of(&source.world, "api").await, source.back_up(1, "backups").await);
     let request = source.delete_marked().await;
@@ -33,8 +42,16 @@ async fn a_request_that_an_attached_cluster_cancels_no_longer_applies_to_the_old
     source.lose_and_attach().await;
     source.change_store(&["adopt", &url(&source.path("tier"))]).await.unwrap();
     source.world.run(&["delete", "cancel", &request, "--node", &source.world.url(1)]).await;
-    source.wait_for_saved_requests(0).await;
-    assert_eq!(source.restore(&id).await.0, original);
+    source.wait_for_held_request().await;
+    for (choice, expected) in [("apply", unmarked(&original)), ("ignore", original)] {
+        let (other, backups) = (TestCluster::start(1, "").await, url(&source.path("backups")));
+        let restore =
+            ["restore", "--from", &backups, "--backup", &id, "--to", &other.url(1), "--later-deletes", choice];
+        let refusal = run_failing(&restore[..7], &[]).await;
+        assert!(refusal.contains(&request) && refusal.contains("only a drill cancelled"), "{refusal}");
+        run_ok(&restore, &[]).await;
+        assert_eq!(records_of(&other, "api").await, expected);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -185,7 +202,7 @@ async fn a_cancellation_in_a_drill_does_not_reach_the_backups_of_the_cluster_tha
     source.back_up(1, "backups").await;
     assert_eq!(source.restore(&id).await.0, kept);
     source.change_store(&["adopt", &url(&source.path("tier"))]).await.unwrap();
-    source.wait_for_saved_requests(0).await;
+    source.wait_for_held_request().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -219,7 +236,7 @@ async fn a_request_that_only_a_backup_store_has_is_taken_over_by_an_attachment_o
         assert!(records.len() == EACH && records == unmarked(&records), "{records:?}");
         source.change_store(&["adopt", &tier]).await.unwrap();
         source.world.run(&["delete", "cancel", &request, "--node", &source.world.url(1)]).await;
-        source.wait_for_saved_requests(0).await;
+        source.wait_for_held_request().await;
     }
 }
 
@@ -264,26 +281,4 @@ async fn an_attachment_remembers_the_requests_that_a_restore_has_applied() {
     source.change_store(&["adopt", &tier]).await.unwrap();
     let (id, _) = source.back_up(1, "backups").await;
     assert_eq!(source.restore(&id).await.0.len(), 2 * EACH);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_asks_about_a_request_that_was_cancelled_on_a_copy_of_the_tier() {
-    let mut source = Source::start(1, "1h").await;
-    source.back_up(1, "backups").await;
-    let request = source.delete_marked().await;
-    source.wait_for_description(&request, true).await;
-    source.wait_until_attachable("40 records").await;
-    source.world.cluster.node(1).kill().unwrap();
-    copy_dir(&source.path("tier"), &source.path("copy"));
-    let [tier, copy, backups] = ["tier", "copy", "backups"].map(|name| url(&source.path(name)));
-    let file = source.world.path_of("cluster.toml");
-    fs::write(&file, fs::read_to_string(&file).unwrap().replace(&tier, &copy)).unwrap();
-    source.lose_and_attach().await;
-    source.change_store(&["adopt", &copy]).await.unwrap();
-    source.world.run(&["delete", "cancel", &request, "--node", &source.world.url(1)]).await;
-    let is_held =
-        async || containing(&source.path("backups/deletes"), &i64::MAX.to_string()).pop().ok_or_else(String::new);
-    wait_until("the store has the cancellation", WAIT_TIMEOUT, is_held).await;
-    let other = TestCluster::start(1, "").await;
-    assert!(run_failing(&["restore", "--from", &backups, "--to", &other.url(1)], &[]).await.contains(&request));
 }

@@ -96,7 +96,6 @@ impl StorageHandle {
         Ok(ClusterDescription {
             cluster: id,
             name: self.context.config().cluster.name.as_str().to_owned(),
-            url: self.context.tier.recorded_url(),
             initial_shards: cluster.initial_shards(),
             shards: cluster.total_shards(),
             retention: retention_entry(&retention),

@@ -233,6 +233,13 @@ impl<'a> Requests<'a> {
         // A recovered cluster saves the requests that it has inherited once more.
         later.retain(|later| saved.iter().all(|own| own.id != later.id));
         ensure!(
+            later.iter().all(|it| !it.request.is_held()) || choice.is_some(),
+            "some of these delete requests are undecided: a cluster that attached the tier has cancelled them, or a restore has missed \
+             them. If they still hold, as when only a drill cancelled them, pass `--later-deletes apply`. To get their records back, \
+             pass `--later-deletes ignore`:\n{}",
+            later.iter().map(SavedDelete::summary).collect::<Vec<_>>().join("\n")
+        );
+        ensure!(
             later.is_empty() || choice.is_some(),
             "records were deleted in a cluster that was restored, recovered or copied from this one or from its source, or in that \
              source, or before a rollback, or while this store was out of reach. To leave them out, pass `--later-deletes apply`, which \
