@@ -61,13 +61,13 @@ pub enum DeleteError {
     TooLate { id: String },
     #[error(
         "delete request {id} would also erase any matching records that arrived after it was made, and some may be stored \
-         among the restored ones. Make a narrower request and cancel this one, or pass --accept-data-loss"
+         among the restored ones. Narrow it with --query if it hides any, and then pass --accept-data-loss"
     )]
     CoversLaterRecords { id: String },
     #[error("the query of delete request {id} is gone; repeat it with --query")]
     QueryLost { id: String },
-    #[error("delete request {id} has another query; to change it, make a new request and cancel this one")]
-    HasQuery { id: String },
+    #[error("the query of delete request {id} cannot be changed, because it does not wait for a confirmation")]
+    NotHeld { id: String },
     #[error("nothing was changed, because {0}; try again")]
     Unavailable(String),
     /// The change may have been made, or was made but is not in effect everywhere yet.
@@ -142,36 +142,48 @@ impl StorageHandle {
         Ok(())
     }
 
-    /// Starts the grace period of a held request, with `query` if its own is lost. Does nothing to another.
+    /// Replaces the query of a held request. It stays held, so that a mistake can be seen and corrected before anything is erased.
+    pub(super) async fn set_delete_query(
+        &self,
+        request: &Versioned<DeleteRequest>,
+        query: &str,
+    ) -> Result<StoreDelivery, DeleteError> {
+        let held = request.value.selection().filter(|_| request.value.is_held());
+        let held = held.ok_or_else(|| DeleteError::NotHeld { id: request.name.clone() })?;
+        let selection = DeleteSelection { query: query.to_owned(), ..held.clone() };
+        check_query(&request.value, &selection)?;
+        self.replace_delete(request, DeleteRequest { stage: DeleteStage::Hidden(selection), ..request.value.clone() })
+            .await
+    }
+
+    /// Starts the grace period of a held request. Does nothing to another.
     pub(super) async fn confirm_delete(
         &self,
         request: &Versioned<DeleteRequest>,
-        query: Option<&str>,
         accepts_loss: bool,
     ) -> Result<StoreDelivery, DeleteError> {
         let id = request.name.clone();
-        let query = query.filter(|query| request.value.selection().is_none_or(|own| own.query != *query));
-        if !request.value.is_held() && query.is_none() {
+        if !request.value.is_held() {
             return Ok(StoreDelivery::Confirmed);
         }
-        let mut confirmed = self.with_new_times(request.value.clone());
-        match (request.value.selection().filter(|_| request.value.has_lost_query()), query) {
-            (Some(lost), Some(query)) => {
-                let selection = DeleteSelection { query: query.to_owned(), ..lost.clone() };
-                check_query(&confirmed, &selection)?;
-                confirmed.stage = DeleteStage::Hidden(selection);
-            }
-            (Some(_), None) => return Err(DeleteError::QueryLost { id }),
-            (None, Some(_)) => return Err(DeleteError::HasQuery { id }),
-            (None, None) => {}
+        if request.value.has_lost_query() {
+            return Err(DeleteError::QueryLost { id });
         }
         let mixed = mixed_until(self.current_cluster().await?.catalogue());
         let mixed = mixed.map_err(|error| DeleteError::Unavailable(error.to_string()))?;
-        if !accepts_loss && mixed.is_none_or(|until| confirmed.created <= until) {
+        if !accepts_loss && mixed.is_none_or(|until| request.value.created <= until) {
             return Err(DeleteError::CoversLaterRecords { id });
         }
-        let is_confirmed = |cluster: &ClusterState| matches!(cluster.catalogue().get::<DeleteRequest>(&id), Ok(Some(it)) if !it.value.is_held());
-        self.publish(&id, request.replace(&confirmed), is_confirmed).await
+        self.replace_delete(request, self.with_new_times(request.value.clone())).await
+    }
+
+    async fn replace_delete(
+        &self,
+        old: &Versioned<DeleteRequest>,
+        new: DeleteRequest,
+    ) -> Result<StoreDelivery, DeleteError> {
+        let is_replaced = |cluster: &ClusterState| matches!(cluster.catalogue().get::<DeleteRequest>(&old.name), Ok(Some(it)) if it.version > old.version || it.value == new);
+        self.publish(&old.name, old.replace(&new), is_replaced).await
     }
 
     /// Takes over a request. One that is held stays so.

@@ -146,9 +146,12 @@ async fn the_range_of_a_finished_request_is_neither_read_nor_restored_until_it_i
     let query = format!("{{service_name=`api`}} |= `{MARKER}`");
     let confirm = |query| ["delete", "confirm", &finished, "--query", query, "--node", &node];
     assert!(run_failing(&confirm("{"), &[]).await.contains("parse error"));
+    run_ok(&confirm("{service_name=`api`}"), &[]).await;
+    assert_eq!(records_of(&source.world, "api").await.len(), 1);
     run_ok(&confirm(&query), &[]).await;
+    run_ok(&["delete", "confirm", &finished, "--node", &node], &[]).await;
     assert_eq!(records_of(&source.world, "api").await.len(), kept + 1);
-    assert!(run_failing(&confirm("{app=`other`}"), &[]).await.contains("has another query"));
+    assert!(run_failing(&confirm("{app=`other`}"), &[]).await.contains("cannot be changed"));
     source.wait_for_request("the repeated request is done", is_done).await;
     assert_eq!(records_of(&source.world, "api").await.len(), kept + 1);
 }

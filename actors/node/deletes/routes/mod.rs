@@ -45,7 +45,7 @@ impl From<DeleteError> for RequestError {
             | DeleteError::TooLate { .. }
             | DeleteError::CoversLaterRecords { .. }
             | DeleteError::QueryLost { .. }
-            | DeleteError::HasQuery { .. } => StatusCode::BAD_REQUEST,
+            | DeleteError::NotHeld { .. } => StatusCode::BAD_REQUEST,
             DeleteError::UpgradeUnfinished => StatusCode::CONFLICT,
             DeleteError::TooMany { .. } => StatusCode::TOO_MANY_REQUESTS,
             DeleteError::NotFound { .. } => StatusCode::NOT_FOUND,
@@ -108,9 +108,13 @@ async fn confirm(storage: StorageHandle, request: Request) -> Result<Response, R
     let id = params.get("id").ok_or_else(|| RequestError::bad_request("`id` is required"))?;
     let found = visibility.requests(&*storage.current_cluster().await?, Some(id))?.pop().ok_or_else(unknown)?;
     let what = describe(&found.value.tenant, found.value.start, found.value.end);
-    match storage.confirm_delete(&found, params.get("query"), params.get("accept_data_loss") == Some("true")).await {
+    let (action, outcome) = match params.get("query") {
+        Some(query) => ("set the query of", storage.set_delete_query(&found, query).await),
+        None => ("confirm", storage.confirm_delete(&found, params.get("accept_data_loss") == Some("true")).await),
+    };
+    match outcome {
         Err(error @ DeleteError::Query(_)) => Ok(invalid_query(error, &what)),
-        outcome => Ok(audited(changed(outcome?), format!("confirm delete request {id} for {what}"))),
+        outcome => Ok(audited(changed(outcome?), format!("{action} delete request {id} for {what}"))),
     }
 }
 

@@ -44,8 +44,8 @@ enum Command {
     Confirm {
         #[command(flatten)]
         request: requests::ChangeArgs,
-        /// Its LogQL query, if no store has that any more. Include the selector of its requester's token
-        #[arg(long, value_name = "QUERY")]
+        /// Only replace its LogQL query, as when no store has that any more. Include the selector of its requester's token
+        #[arg(long, value_name = "QUERY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         query: Option<String>,
         /// Go on although it may also erase matching records that arrived after it was made
         #[arg(long)]

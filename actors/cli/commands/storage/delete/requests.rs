@@ -128,6 +128,15 @@ pub(super) async fn confirm(args: &ChangeArgs, query: Option<&str>, accepts_loss
     let params = url_query(&[("id", &args.id), ("accept_data_loss", &accepts_loss.to_string())]);
     let path = format!("/api/v1/deletes/confirm{params}");
     DeleteClient::new(&args.nodes)?.send(Method::POST, &path, query.map(|query| ("query", query)).as_slice()).await?;
+    if query.is_some() {
+        let message = format!(
+            "delete request {0} now hides the records of this query, and erases nothing yet\n\
+             search to check that exactly the right ones are gone; if its requester's token had a selector, the query must include that\n\
+             then correct it with --query, or run `millpond delete confirm {0}`",
+            args.id
+        );
+        return print_result(args.json, &json!({ "id": args.id, "confirmed": false }), &message);
+    }
     let message = format!("confirmed delete request {0}; `millpond delete status {0}` shows its progress", args.id);
     print_result(args.json, &json!({ "id": args.id, "confirmed": true }), &message)
 }
