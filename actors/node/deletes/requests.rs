@@ -182,7 +182,12 @@ impl StorageHandle {
         old: &Versioned<DeleteRequest>,
         new: DeleteRequest,
     ) -> Result<StoreDelivery, DeleteError> {
-        let is_replaced = |cluster: &ClusterState| matches!(cluster.catalogue().get::<DeleteRequest>(&old.name), Ok(Some(it)) if it.version > old.version || it.value == new);
+        let is_replaced = |cluster: &ClusterState| {
+            matches!(
+                cluster.catalogue().get::<DeleteRequest>(&old.name),
+                Ok(Some(it)) if it.version > old.version || it.value == new
+            )
+        };
         self.publish(&old.name, old.replace(&new), is_replaced).await
     }
 
