@@ -174,6 +174,7 @@ async fn a_million_lines_are_stored_once_across_rotations_kills_and_an_outage() 
         counts[number.unwrap_or_else(|| panic!("a stray line: {line:?}"))] += 1;
     }
     let wrong: Vec<_> = counts.iter().enumerate().filter(|(_, count)| **count != 1).collect();
-    assert!(wrong.is_empty(), "{} lines are not stored once, such as {:?}", wrong.len(), wrong[0]);
-    assert!(!agent_log(&world).contains("are lost"), "{}", agent_log(&world));
+    let log = agent_log(&world);
+    assert!(wrong.is_empty(), "{} lines are not stored once, such as {:?}\n{log}", wrong.len(), wrong[0]);
+    assert!(!log.contains("are lost"), "{log}");
 }

@@ -201,6 +201,11 @@ impl Discovery {
     /// Lists the directories that have changed, finds each log's file by its inode, and adds the affected families to `due`.
     fn survey(&mut self, logs: &mut Registry, due: &mut HashSet<PathBuf>, clock: Clock, report: &mut Report) {
         let now = clock.instant;
+        for log in logs.values_mut() {
+            if let Whereabouts::Missing { surveys, .. } = &mut log.whereabouts {
+                *surveys = surveys.saturating_add(1);
+            }
+        }
         let is_full = self.next_full_survey.is_none_or(|next| now >= next);
         if is_full {
             self.next_full_survey = Some(now + FULL_SURVEY_INTERVAL);

@@ -10,8 +10,7 @@ use millpond_base::limits::READ_BYTES_MAX;
 use super::discovery::Discovery;
 use super::identity::FileId;
 use super::limits::{
-    CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, GONE_FILES_MAX, GONE_NANOS_MAX, HELD_BYTES_MAX, MISSING_TIME_MAX,
-    OPEN_ARCHIVES_MAX, ROUND_BYTES,
+    CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, GONE_FILES_MAX, GONE_NANOS_MAX, HELD_BYTES_MAX, OPEN_ARCHIVES_MAX, ROUND_BYTES,
 };
 use super::log::{Log, Whereabouts};
 use super::position::Position;
@@ -184,10 +183,9 @@ impl Files {
             if turn.sink.batch.is_full() {
                 return;
             }
-            let is_lost = |since| now.saturating_duration_since(since) >= MISSING_TIME_MAX;
             if log.position.gone_at.is_some() {
                 gone += 1;
-            } else if matches!(log.whereabouts, Whereabouts::Missing(since) if is_lost(since)) {
+            } else if log.is_lost(now) {
                 give_up(log, &mut turn);
                 gone += 1;
             } else if log.position.held_bytes() > 0

@@ -27,6 +27,8 @@ pub(super) const LINE_QUIET_TIME: Duration = Duration::from_secs(5);
 pub(super) const ROTATED_QUIET_TIME: Duration = Duration::from_secs(60);
 /// How long a file can be missing before its unread part counts as lost. A listing can miss a file that is being renamed.
 pub(super) const MISSING_TIME_MAX: Duration = Duration::from_secs(10);
+/// How many surveys must have missed it too. A stalled process has not looked for a copy, and would take that for a new text.
+pub(super) const MISSING_SURVEYS_MIN: u8 = 4;
 /// How long an archive with a broken end must stay unchanged to count as damaged rather than unfinished.
 pub(super) const UNFINISHED_ARCHIVE_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long the position of a missing file is kept, in case its file system is mounted again.

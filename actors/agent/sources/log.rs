@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use super::content::{Content, End, first_text};
 use super::identity::{Beginning, FileId, Mark, SECOND, Stamp, read_at};
 use super::inflater::Inflater;
-use super::limits::{FINGERPRINT_BYTES, LINE_QUIET_TIME, ROTATED_QUIET_TIME};
+use super::limits::{FINGERPRINT_BYTES, LINE_QUIET_TIME, MISSING_SURVEYS_MIN, MISSING_TIME_MAX, ROTATED_QUIET_TIME};
 use super::position::Position;
 use super::reading::Parser;
 use super::report::Report;
@@ -40,8 +40,11 @@ pub(super) enum Whereabouts {
     Found,
     /// The file is there, but reading it fails.
     Unreadable,
-    /// The text has been missing since this time.
-    Missing(Instant),
+    /// The text has been missing since this time, and during this many surveys.
+    Missing {
+        since: Instant,
+        surveys: u8,
+    },
 }
 
 pub(super) struct Log {
@@ -98,7 +101,13 @@ impl Log {
     }
 
     pub(super) fn is_missing(&self) -> bool {
-        matches!(self.whereabouts, Whereabouts::Missing(_))
+        matches!(self.whereabouts, Whereabouts::Missing { .. })
+    }
+
+    /// Returns true if the text has been sought for long enough.
+    pub(super) fn is_lost(&self, now: Instant) -> bool {
+        let Whereabouts::Missing { since, surveys } = self.whereabouts else { return false };
+        surveys >= MISSING_SURVEYS_MIN && now.saturating_duration_since(since) >= MISSING_TIME_MAX
     }
 
     /// Returns true if the text is, or soon will be, in need of another file.
@@ -221,7 +230,8 @@ impl Log {
 
     /// Stops using the file until a survey finds the text again.
     pub(super) fn fail(&mut self, fault: Fault, now: Instant, report: &mut Report) {
-        let missing = if self.is_missing() { self.whereabouts } else { Whereabouts::Missing(now) };
+        let missing =
+            if self.is_missing() { self.whereabouts } else { Whereabouts::Missing { since: now, surveys: 0 } };
         self.inflater = None;
         match fault {
             Fault::Moved => (self.whereabouts, self.file, self.is_listed) = (missing, None, false),

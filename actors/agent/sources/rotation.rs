@@ -164,7 +164,7 @@ impl Resolver<'_> {
         let log = &mut self.logs[key];
         if !undecided.is_empty() {
             if log.is_missing() {
-                log.whereabouts = Whereabouts::Missing(self.now);
+                log.whereabouts = Whereabouts::Missing { since: self.now, surveys: 0 };
             }
             // A file that is shorter than the position may turn out to be the only copy.
             let is_alike = |stranger: &Stranger<'_>| stranger.content.beginning.agrees_with(&log.position.beginning);

@@ -140,17 +140,26 @@ impl Follower {
         self.sources().counters()
     }
 
-    /// Lets time pass and looks for changes without reading, as with a full spool.
-    pub(crate) fn discover(&mut self, millis: u64) -> Clock {
+    fn advance(&mut self, millis: u64) -> Clock {
         self.now += Duration::from_millis(millis);
-        let clock = Clock { instant: self.now, ..Clock::now() };
+        Clock { instant: self.now, ..Clock::now() }
+    }
+
+    /// Lets time pass and looks for changes without reading, as with a full spool.
+    pub(crate) fn discover(&mut self, millis: u64) {
+        let clock = self.advance(millis);
         self.sources().discover(clock);
-        clock
     }
 
     /// Lets time pass and takes one batch. Returns false if there is none.
     pub(crate) fn step(&mut self, millis: u64) -> bool {
-        let clock = self.discover(millis);
+        self.discover(millis);
+        self.read(0)
+    }
+
+    /// Like [`Self::step`] without looking for changes, as when the process stalls in the middle of a step.
+    pub(crate) fn read(&mut self, millis: u64) -> bool {
+        let clock = self.advance(millis);
         let (batch, warnings) = (self.sources().read(clock), self.sources().take_warnings());
         self.warnings.extend(warnings);
         let Some(batch) = batch else { return false };

@@ -35,12 +35,16 @@ enum Event {
     Discover {
         millis: u64,
     },
+    /// The process stalls between looking for changes and reading.
+    Stall,
     Crash,
 }
 
 #[derive(Clone, Debug)]
 struct Setup {
     pattern: &'static str,
+    /// Where the rotated files go, as with logrotate's `olddir`.
+    old_directory: &'static str,
     rotation: Rotation,
     /// How many rotated files stay uncompressed, if any are compressed.
     uncompressed: Option<usize>,
@@ -80,7 +84,7 @@ struct World {
 impl World {
     fn name(&self, age: usize, count: usize, is_compressed: bool) -> String {
         let suffix = if self.setup.is_dated { format!("-2026{:04}", count - age) } else { format!(".{}", age + 1) };
-        format!("app.log{suffix}{}", if is_compressed { ".gz" } else { "" })
+        format!("{}app.log{suffix}{}", self.setup.old_directory, if is_compressed { ".gz" } else { "" })
     }
 
     fn write(&mut self, count: usize) {
@@ -123,6 +127,7 @@ impl World {
         if !self.follower.path("app.log").exists() {
             return;
         }
+        fs::create_dir_all(self.follower.path(self.setup.old_directory)).unwrap();
         let count = self.rotated.len() + 1;
         for age in (0..count - 1).rev().filter(|_| !self.setup.is_dated) {
             let [from, to] = [age, age + 1].map(|place| self.name(place, count, self.rotated[age]));
@@ -196,7 +201,11 @@ impl World {
                 self.finish_rotation();
             }
             Event::Read { millis } => drop(self.follower.step(millis)),
-            Event::Discover { millis } => drop(self.follower.discover(millis)),
+            Event::Discover { millis } => self.follower.discover(millis),
+            Event::Stall => {
+                self.follower.discover(200);
+                self.follower.read(11_000);
+            }
             Event::Crash => self.follower.crash(),
         }
     }
@@ -207,15 +216,19 @@ fn setups() -> impl Strategy<Value = Setup> {
     use proptest::sample::select;
     let rotations = select(&[Create, NoCreate, CopyTruncate, CopyTruncate, RenameCopy, Copy][..]);
     let layout = (
-        select(&["app.log", "*.log", "app.log*", ""][..]),
+        select(&[("app.log", ""), ("*.log", ""), ("app.log*", ""), ("", ""), ("", "old/")][..]),
         rotations,
         select(&[None, Some(0), Some(1)][..]),
         any::<bool>(),
     );
     let writer = (select(&[0, 0, 1, 60][..]), any::<bool>(), proptest::bool::weighted(0.2), select(&[0, 100][..]));
     (layout, writer).prop_map(
-        |((pattern, rotation, uncompressed, is_dated), (banner_lines, is_appending, is_utf16, open_files_max))| Setup {
+        |(
+            ((pattern, old_directory), rotation, uncompressed, is_dated),
+            (banner_lines, is_appending, is_utf16, open_files_max),
+        )| Setup {
             pattern,
+            old_directory,
             rotation,
             uncompressed,
             is_dated,
@@ -235,6 +248,7 @@ fn events() -> impl Strategy<Value = Event> {
         2 => Just(Event::RotateFully),
         3 => millis().prop_map(|millis| Event::Read { millis }),
         1 => millis().prop_map(|millis| Event::Discover { millis }),
+        1 => Just(Event::Stall),
         1 => Just(Event::Crash),
     ]
 }

@@ -60,6 +60,19 @@ fn lines_that_were_read_between_the_copy_and_the_truncation_do_not_double_the_co
 }
 
 #[test]
+fn a_stalled_agent_looks_for_the_copy_before_it_gives_a_log_up() {
+    let mut follower = Follower::new(&[""]);
+    follower.append("app.log", numbered(0..1));
+    follower.settle().crash();
+    follower.append("old/app.log-20270101", numbered(0..100));
+    follower.truncate("app.log");
+    follower.discover(0);
+    follower.read(11_000);
+    assert_has(follower.settle(), &numbered(0..100));
+    assert_eq!(follower.counters().lost_files, 0);
+}
+
+#[test]
 fn equal_files_are_all_read() {
     let mut follower = Follower::new(&["*.log"]);
     let names = ["a.log", "b.log", "worker-1.log", "worker-2.log", "10.0.0.1.log", "10.0.0.2.log"];
