@@ -1,14 +1,18 @@
 //! The search routes on real nodes.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 
 use http_body_util::BodyExt as _;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use millpond_client::http::{PushStreamEncoder, RetryingPushClient, encode};
 use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use crate::harness::{TestCluster, WAIT_TIMEOUT, metric, now, wait_until};
+use crate::search_cli::run;
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
@@ -67,10 +71,9 @@ async fn a_pasted_line_finds_its_record() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_export_of_records_with_one_timestamp_survives_the_loss_of_another_node() {
-    const RECORDS: usize = 24_000;
-    let mut world = TestCluster::start(3, "").await;
+const RECORDS: usize = 24_000;
+
+async fn push_large_export(world: &TestCluster) {
     let (mut pusher, at) =
         (RetryingPushClient::new(world.client.clone(), world.running_urls(), 0, WAIT_TIMEOUT), now());
     for app in 0..12 {
@@ -79,6 +82,40 @@ async fn an_export_of_records_with_one_timestamp_survives_the_loss_of_another_no
         (0..RECORDS / 12).for_each(|line| stream.push(at, &format!("{app} {line:<1000}"), []));
         pusher.push(&encode([&stream])).await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_over_http_1_0_ends_normally_only_if_it_is_complete() {
+    let mut world = TestCluster::start(1, "").await;
+    push_large_export(&world).await;
+    let url = world.url(1);
+    let start = async || {
+        let mut stream = TcpStream::connect(url.trim_start_matches("http://")).await.unwrap();
+        stream.write_all(b"GET /api/v1/search/export?format=text HTTP/1.0\r\n\r\n").await.unwrap();
+        stream.read_u8().await.unwrap();
+        stream
+    };
+    let finish = async |mut stream: TcpStream| {
+        let mut text = String::new();
+        stream.read_to_string(&mut text).await.map_err(|error| error.kind())?;
+        Ok(text.split_once("\r\n\r\n").unwrap().1.lines().count())
+    };
+    assert_eq!(finish(start().await).await, Ok(RECORDS));
+
+    let cancelled = start().await;
+    let listed: Value = serde_json::from_str(&run(&url, "queries list --json").await.out).unwrap();
+    assert_eq!(run(&url, &format!("queries cancel {}", listed["queries"][0]["id"].as_str().unwrap())).await.code, 0);
+    assert_eq!(finish(cancelled).await, Err(ErrorKind::ConnectionReset));
+
+    let orphaned = start().await;
+    world.cluster.node(1).kill().unwrap();
+    assert_eq!(finish(orphaned).await, Err(ErrorKind::ConnectionReset));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_of_records_with_one_timestamp_survives_the_loss_of_another_node() {
+    let mut world = TestCluster::start(3, "").await;
+    push_large_export(&world).await;
     let client = Client::builder(TokioExecutor::new()).build_http::<String>();
     let response =
         client.get(format!("{}/api/v1/search/export?format=text", world.url(1)).parse().unwrap()).await.unwrap();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use axum::body::Body;
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::header::{self, HeaderValue};
 use hyper::server::conn::{http1, http2};
 use hyper::service::{self, service_fn};
@@ -114,9 +114,14 @@ impl ClientSocket {
             set_host_header(&mut request);
             let (http, pending) = (http.clone(), PendingRequest::start(&client.progress));
             let info = Arc::clone(&info);
+            // HTTP/1.0, which is nginx's default, ends a body of unknown length by closing the connection.
+            let unframed = (request.version() == hyper::Version::HTTP_10).then(|| Arc::clone(&client));
             async move {
                 let response = http.serve(request.map(Body::new), &info).await;
                 drop(pending);
+                if let Some(client) = unframed {
+                    client.reset_on_close(response.body().size_hint().exact().is_none());
+                }
                 Ok::<_, Infallible>(response)
             }
         });

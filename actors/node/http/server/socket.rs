@@ -5,8 +5,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
-use rustix::net::{RecvFlags, SendFlags, recv, send};
+use rustix::net::{RecvFlags, SendFlags, connect_unspec, recv, send, sockopt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -30,6 +31,8 @@ pub(super) struct ClientSocket {
     pub(super) has_read: AtomicBool,
     /// True if the connection uses TLS, in which case no plaintext may be written.
     pub(super) is_tls: AtomicBool,
+    /// True while a normal close would pass for the end of a response.
+    resets_on_close: AtomicBool,
     pub(super) progress: Arc<ConnectionTimer>,
     /// Notified when this connection should close to make room for another client.
     evicted: Notify,
@@ -48,6 +51,7 @@ impl ClientSocket {
                 stream,
                 has_read: AtomicBool::new(false),
                 is_tls: AtomicBool::new(false),
+                resets_on_close: AtomicBool::new(false),
                 progress: Arc::new(ConnectionTimer::new()),
                 evicted: Notify::new(),
                 sent_non_ingest: Notify::new(),
@@ -58,6 +62,14 @@ impl ClientSocket {
 
     pub(super) fn socket(&self) -> &TcpStream {
         self.stream.as_ref()
+    }
+
+    /// Sets whether the connection ends with a reset, also if the process is killed.
+    pub(super) fn reset_on_close(&self, resets: bool) {
+        if self.resets_on_close.swap(resets, Ordering::Relaxed) != resets {
+            // This fails only if the connection has already ended.
+            let _ = sockopt::set_socket_linger(self.socket(), resets.then_some(Duration::ZERO));
+        }
     }
 
     /// Records a read. `has_bytes` is false at the end of the stream.
@@ -102,6 +114,15 @@ impl ClientSocket {
         // Closing a socket with unread data resets the connection, which would discard the response.
         let _ = recv(self.socket(), &mut [0; 4_096], RecvFlags::DONTWAIT);
         let _ = send(self.socket(), bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
+    }
+}
+
+impl Drop for ClientSocket {
+    fn drop(&mut self) {
+        // Dropping the write half would send a normal end ahead of the reset.
+        if *self.resets_on_close.get_mut() {
+            let _ = connect_unspec(self.socket());
+        }
     }
 }
 
@@ -155,6 +176,8 @@ impl AsyncWrite for SharedSocket {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // hyper shuts down only after a complete response.
+        self.client.reset_on_close(false);
         Poll::Ready(rustix::net::shutdown(self.client.socket(), rustix::net::Shutdown::Write).map_err(Into::into))
     }
 }
