@@ -4,6 +4,8 @@ use futures_util::future::join_all;
 use millpond_client::ErrorCode;
 use millpond_client::http::ErrorDetails;
 use serde_json::Value;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
 
 use crate::feeds::{commit, connect, start_with_kafka};
 use crate::harness::outage::{OutageProxy, ProxyMode};
@@ -91,6 +93,41 @@ async fn every_command_that_reads_fails_over_from_a_502_a_refused_connection_and
         }
     }))
     .await;
+}
+
+/// Starts a proxy that passes on a share of each body, and ends it by closing the connection.
+async fn unframed_proxy(world: &TestCluster, percent: usize) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (url, node, http) = (format!("http://{}", listener.local_addr().unwrap()), world.url(1), world.client.clone());
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (mut client, mut request) = (BufReader::new(client), String::new());
+            while client.read_line(&mut request).await.unwrap() > "\r\n".len() {}
+            let Some(path) = request.split(' ').nth(1) else { continue };
+            let response = http.get(&format!("{node}{path}")).await.unwrap();
+            let mut head = format!("HTTP/1.1 {}\r\n", response.status);
+            for name in ["content-type", "x-millpond-records"] {
+                head.extend(response.headers.get(name).map(|it| format!("{name}: {}\r\n", it.to_str().unwrap())));
+            }
+            let body = &response.body[..response.body.len() * percent / 100];
+            client.write_all(&[head.as_bytes(), b"\r\n", body].concat()).await.unwrap();
+        }
+    });
+    url
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cut_response_is_noticed_behind_a_proxy_that_does_not_mark_its_end() {
+    let world = TestCluster::start(1, "").await;
+    world.store(1, r#"{app="shop"}"#, &["paid", "sent", "returned"].map(str::to_owned)).await;
+    let (cutting, whole) = (unframed_proxy(&world, 50).await, unframed_proxy(&world, 100).await);
+    for (command, warns) in
+        [("labels", false), ("search -o ndjson", false), ("search -o text", true), ("search -o csv", true)]
+    {
+        let Outcome { code, out, errors } = run(&format!("{cutting},{whole}"), command).await;
+        assert_eq!((code, out), (0, succeed(&world.url(1), command).await), "{command}: {errors}");
+        assert_eq!(errors.contains("chunked encoding"), warns, "{command}: {errors}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -14,6 +14,7 @@ use millpond_client::http::{Client, HttpResponse};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::failure::check_complete;
 use super::query::RETRY_TIMEOUT;
 use super::{Failure, Policy, Refusal, Request};
 use crate::commands::REQUEST_TIMEOUT;
@@ -199,7 +200,7 @@ impl ClusterClient {
         headers.extend(self.headers.iter().map(|(name, value)| (*name, value.as_str())));
         let url = format!("{node}{}", request.path);
         match self.http.request(request.method.clone(), &url, &headers, request.body.clone()).await {
-            Ok(response) if response.status.is_success() => Ok(response),
+            Ok(response) if response.status.is_success() => check_complete(node, &response).map(|()| response),
             Ok(response) => Err(Failure::Refused(Refusal::new(node, request, response))),
             Err(error) => Err(Failure::unanswered(node, &error)),
         }

@@ -1,5 +1,6 @@
 //! Why a node did not serve a request.
 
+use std::sync::Once;
 use std::time::Duration;
 
 use hyper::StatusCode;
@@ -7,6 +8,7 @@ use hyper::header::RETRY_AFTER;
 use millpond_client::ErrorCode;
 use millpond_client::http::{ClientError, ErrorDetails, HttpResponse};
 use millpond_core::query::QueryError;
+use serde::de::IgnoredAny;
 
 use super::Request;
 use crate::commands::describe_no_response;
@@ -59,6 +61,33 @@ impl Failure {
             Self::Disconnected(_) | Self::TimedOut(_) => true,
         }
     }
+}
+
+/// Checks a body that a proxy has ended by closing the connection, where HTTP cannot tell whether it was cut.
+pub(super) fn check_complete(node: &str, response: &HttpResponse) -> Result<(), Failure> {
+    static WARNING: Once = Once::new();
+    let HttpResponse { headers, body, .. } = response;
+    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+    let is_framed = header("content-length").or_else(|| header("transfer-encoding")).is_some();
+    let Some(kind) = header("content-type").filter(|_| !is_framed && response.status != StatusCode::NO_CONTENT) else {
+        return Ok(());
+    };
+    let is_cut = if kind.starts_with("application/json") {
+        serde_json::from_slice::<IgnoredAny>(body).is_err()
+    } else {
+        let records = header("x-millpond-records").and_then(|count| count.parse::<usize>().ok());
+        records.is_some_and(|records| body.split(|byte| *byte == b'\n').count() <= records)
+    };
+    if is_cut {
+        return Err(Failure::Disconnected(format!("{node}: the connection closed before the end of the response")));
+    }
+    // In the other formats, a record can have several lines.
+    if !kind.contains("json") {
+        WARNING.call_once(|| {
+            eprintln!("warning: {node} does not mark the end of a response, so the output may be incomplete; turn on chunked encoding in the proxy");
+        });
+    }
+    Ok(())
 }
 
 /// An error response.
