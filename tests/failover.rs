@@ -22,6 +22,7 @@ const READS: &[(&str, &str)] = &[
     ("labels", "app"),
     ("stats --by app", "shop"),
     ("series {app=`shop`}", "shop"),
+    ("series --selector {app=`shop`}", "shop"),
     ("queries list --json", "queries"),
     ("rules list", "Paid"),
     ("rules alerts --json", "["),

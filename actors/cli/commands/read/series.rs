@@ -25,14 +25,18 @@ Exit codes: 0 success (even if nothing was found), 1 failure, 2 usage error. Wit
 found, 1 nothing was found, 2 failure or usage error."#)]
 pub(crate) struct Args {
     /// Stream selectors; a stream is listed if it matches any of them
-    #[arg(value_name = "SELECTOR", required = true)]
+    #[arg(value_name = "SELECTOR", required = true, conflicts_with = "selector")]
     selectors: Vec<String>,
+    /// The same, as other commands spell it
+    #[arg(long, value_name = "SELECTOR")]
+    selector: Vec<String>,
     #[command(flatten)]
     list: ListArgs,
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    let params: Vec<(&str, &str)> = args.selectors.iter().map(|selector| ("match[]", selector.as_str())).collect();
+    let params: Vec<(&str, &str)> =
+        args.selectors.iter().chain(&args.selector).map(|selector| ("match[]", selector.as_str())).collect();
     let line = |stream: &BTreeMap<String, String>| selector(stream.iter().map(|(name, value)| (&**name, &**value)));
     exit_code(args.list.print("series", &params, line).await, args.list.fail_empty)
 }
