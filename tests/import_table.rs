@@ -119,11 +119,11 @@ const NODE: &[Rule] = &[
          runtime::supervision runtime::timestamp shards shards::state_machine",
     ),
     ("peers::inbound", "context context::messages metadata peers::call peers::links runtime::supervision shards"),
-    ("stores::ownership", "context metadata runtime::env"),
+    ("store_ownership::check", "context metadata runtime::env"),
     (
         "backup",
         "context context::messages metadata peers::links runtime::env runtime::metrics runtime::supervision \
-         runtime::timestamp shards stores::ownership tier",
+         runtime::timestamp shards store_ownership::check tier",
     ),
     ("http::common", "context http::error metadata runtime::supervision"),
     ("ingest::handler", "context http::error ingest runtime::env"),
@@ -139,10 +139,13 @@ const NODE: &[Rule] = &[
         "context context::state http::common http::error http::route_table listeners::metrics runtime::clock \
          security::issuers security::secrets security::tls",
     ),
-    ("stores", "backup context context::state deletes maintenance metadata runtime::env stores::ownership tier"),
+    (
+        "store_ownership",
+        "backup context context::state deletes maintenance metadata runtime::env store_ownership::check tier",
+    ),
     (
         "tier::jobs",
-        "backup deletes maintenance metadata runtime::env shards shards::state_machine stores::ownership tier",
+        "backup deletes maintenance metadata runtime::env shards shards::state_machine store_ownership::check tier",
     ),
     ("http::websocket", "http::auth http::error"),
     (
@@ -171,7 +174,7 @@ const NODE: &[Rule] = &[
     (
         "service",
         "backup context context::messages deletes http::route_table http::server http::web ingest kafka maintenance \
-         peers::call peers::inbound peers::links routes runtime::host runtime::supervision stores tier::jobs",
+         peers::call peers::inbound peers::links routes runtime::host runtime::supervision store_ownership tier::jobs",
     ),
     (
         "boot::node",
@@ -187,7 +190,7 @@ const NODE: &[Rule] = &[
     (
         "recovery",
         "backup boot disk_health metadata runtime::env runtime::host runtime::supervision shards shards::state_machine \
-         stores::ownership tier",
+         store_ownership::check tier",
     ),
 ];
 

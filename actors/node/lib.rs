@@ -22,5 +22,5 @@ pub mod security;
 pub mod service;
 pub mod shards;
 pub mod status;
-pub mod stores;
+pub mod store_ownership;
 pub mod tier;

@@ -14,7 +14,7 @@ use super::locations::{
 use super::store::{BACKUPS, BackupStore};
 use crate::context::NodeContext;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue};
-use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError};
+use crate::store_ownership::check::{MARKERS_DIR, Ownership, OwnershipError};
 
 impl BackupLocation {
     /// Fails unless this cluster owns the store. One that it used before cluster version 11 has no marker, but must have a backup.

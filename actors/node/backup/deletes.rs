@@ -24,7 +24,7 @@ use super::peer;
 use super::run::BackupRunError;
 use super::store::{BackupStore, BackupStoreError};
 use crate::context::NodeContext;
-use crate::stores::ownership::{Ownership, check_adopted};
+use crate::store_ownership::check::{Ownership, check_adopted};
 
 /// Updates every store once. Returns false if any failed.
 pub(crate) async fn save_everywhere(context: &NodeContext) -> bool {

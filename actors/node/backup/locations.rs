@@ -21,7 +21,7 @@ use super::store::{BackupStore, BackupStoreError};
 use crate::context::NodeContext;
 use crate::metadata::catalogue::{CatalogueError, update_catalogue};
 use crate::runtime::env::store;
-use crate::stores::ownership::{Ownership, OwnershipError};
+use crate::store_ownership::check::{Ownership, OwnershipError};
 use crate::tier::descriptions::described;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -20,7 +20,7 @@ use super::store::{BackupStore, BackupStoreError};
 use super::{claims, peer};
 use crate::context::NodeContext;
 use crate::metadata::catalogue::CatalogueError;
-use crate::stores::ownership::{Ownership, OwnershipError, UpgradeStage, check_adopted, sweep_facts};
+use crate::store_ownership::check::{Ownership, OwnershipError, UpgradeStage, check_adopted, sweep_facts};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RollbackSign {

@@ -47,7 +47,7 @@ use crate::peers::links::{PeerRpcError, RpcFaultCode, RpcMethod};
 use crate::runtime::env::ThreadPoolKind;
 use crate::shards::transfer::manifest::{self, ManifestError};
 use crate::shards::transfer::source;
-use crate::stores::ownership::OwnershipError;
+use crate::store_ownership::check::OwnershipError;
 use crate::tier::FormerTier;
 
 /// The reason that a backup failed.

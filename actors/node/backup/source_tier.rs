@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::context::NodeContext;
 use crate::runtime::env::store::StoreError;
-use crate::stores::ownership::marked_tiers;
+use crate::store_ownership::check::marked_tiers;
 use crate::tier::descriptions::described;
 
 /// Does not fail, because a restore is needed most when the tier is lost. `family` is the backup's cluster, then its ancestors.

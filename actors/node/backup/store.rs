@@ -25,7 +25,7 @@ use millpond_store::{ListedObject, Store, StoreError, StoreErrorKind, StoreOptio
 use tokio::sync::OnceCell;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::stores::ownership::MARKERS_DIR;
+use crate::store_ownership::check::MARKERS_DIR;
 
 pub(super) const BACKUPS: &str = "backups";
 const RETIRED: &str = "retired";

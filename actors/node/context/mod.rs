@@ -6,7 +6,7 @@ pub mod messages;
 pub mod preview;
 pub mod progress;
 pub mod registry;
-pub(crate) mod retention;
+pub(crate) mod retention_policy;
 pub mod state;
 pub mod transfers;
 

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::rules;
 use crate::backup::rollback::{self, DecoyWait, RollbackSign};
 use crate::backup::saver::DeleteSaver;
-use crate::context::retention::settled::Recorder;
+use crate::context::retention_policy::settled::Recorder;
 use crate::maintenance::control::fence_all;
 use crate::maintenance::job::{Job, Worker};
 use crate::maintenance::progress::Progress;

@@ -11,7 +11,7 @@ use crate::peers::call::serve_either;
 use crate::peers::links::RpcMethod;
 use crate::runtime::supervision::ChildSpec;
 use crate::service::NodeService;
-use crate::stores::spare_keys::SpareKeys;
+use crate::store_ownership::spare_keys::SpareKeys;
 use crate::tier::jobs::describer::Describer;
 use crate::tier::jobs::tierer::Tierer;
 use crate::tier::jobs::watcher::Watcher;
@@ -22,7 +22,7 @@ pub fn service(storage: &StorageHandle) -> NodeService {
     NodeService::new(SUPERVISOR)
         .supervisor(&storage.context, move || children(&jobs))
         .routes(crate::deletes::routes::routes(storage.clone()))
-        .routes(crate::stores::routes::routes(storage.clone()))
+        .routes(crate::store_ownership::routes::routes(storage.clone()))
         .peer_method(RpcMethod::Storage, storage, serve_either::<GetStorageReport, ProbeTier>)
 }
 

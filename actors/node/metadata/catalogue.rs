@@ -7,7 +7,7 @@ use millpond_core::cluster::{ClusterCommand, ClusterState, UndecodableObject};
 
 use super::propose::{ProposeError, propose_command};
 use crate::context::messages::append::MetadataOutcome;
-use crate::context::retention::settled::{Recorder, Settings};
+use crate::context::retention_policy::settled::{Recorder, Settings};
 use crate::context::{MetadataUnreachable, NodeContext};
 
 /// How often an update is tried while others change the same object.

@@ -27,7 +27,7 @@ use super::{InterruptedRecovery, RecoveryError};
 use crate::backup::locations::{deletes_of, origin_command};
 use crate::metadata::StoredIdentity;
 use crate::runtime::supervision::ActorError;
-use crate::stores::ownership::marked_tiers;
+use crate::store_ownership::check::marked_tiers;
 use crate::tier::descriptions::{Descriptions, described};
 use crate::tier::{FormerTier, TierDirectory, TierLocation};
 

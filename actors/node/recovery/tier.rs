@@ -19,7 +19,7 @@ use millpond_store::{Store, StoreError, StoreErrorKind, StoreOptions};
 use super::{Progress, ShardPlan};
 use crate::runtime::env::store::ObjectStore as _;
 use crate::runtime::supervision::ActorError;
-use crate::stores::ownership::tier_markers;
+use crate::store_ownership::check::tier_markers;
 use crate::tier::copies_dir;
 use crate::tier::descriptions::{described, unless_damaged};
 

@@ -26,7 +26,7 @@ use super::nodes::upgrade_report;
 use crate::backup::claims;
 use crate::context::NodeContext;
 use crate::context::messages::append::MetadataOutcome;
-use crate::context::retention::settled::Recorder;
+use crate::context::retention_policy::settled::Recorder;
 use crate::http::common::body::read_json;
 use crate::http::common::params::parse_shard;
 use crate::http::common::response::json;

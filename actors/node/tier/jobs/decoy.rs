@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::backup::claims::check_name;
 use crate::maintenance::job::{JobError, Worker};
 use crate::metadata::catalogue::change_catalogue;
-use crate::stores::ownership::{TierUse, UpgradeStage};
+use crate::store_ownership::check::{TierUse, UpgradeStage};
 
 const TEXT: &[u8] = b"Millpond uses this directory to notice another cluster in its tier. Keep it with the data.\n";
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::backup::{locations, retention_entry, waiting_retention};
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{Backoff, Job, JobError, Worker};
-use crate::stores::ownership::{Ownership, TierUse};
+use crate::store_ownership::check::{Ownership, TierUse};
 use crate::tier::FormerTier;
 use crate::tier::descriptions::{Descriptions, unless_damaged};
 

@@ -20,7 +20,7 @@ use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
-use crate::stores::ownership::{Ownership, OwnershipError, TierUse, marked_tiers};
+use crate::store_ownership::check::{Ownership, OwnershipError, TierUse, marked_tiers};
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, copies_dir, directory_url};
 

@@ -22,7 +22,7 @@ use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
 use crate::metadata::catalogue::{CatalogueError, change_catalogue};
 use crate::runtime::env::store::StoreErrorKind;
-use crate::stores::ownership::TierUse;
+use crate::store_ownership::check::TierUse;
 use crate::tier::Tier;
 use crate::tier::descriptions::described;
 

@@ -12,7 +12,7 @@ use super::sweep::tier_of;
 use crate::backup::rollback::check_new_key_ring;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::job::{JobError, Worker};
-use crate::stores::ownership::{Ownership, OwnershipError, TierUse, check_adopted, marked_tiers};
+use crate::store_ownership::check::{Ownership, OwnershipError, TierUse, check_adopted, marked_tiers};
 
 /// How many of each shard's bundles are looked for in a store without markers.
 const BUNDLES_EXPECTED: usize = 3;

@@ -24,7 +24,7 @@ use crate::backup::rollback::{RollbackSign, check_new_key_ring};
 use crate::maintenance::job::{JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::metadata::catalogue::change_catalogue;
-use crate::stores::ownership::{Ownership, TierUse, UpgradeStage, sweep_facts};
+use crate::store_ownership::check::{Ownership, TierUse, UpgradeStage, sweep_facts};
 
 /// The sweeps of one shard, since this node began to lead it.
 #[derive(Debug)]

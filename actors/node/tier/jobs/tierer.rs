@@ -17,7 +17,7 @@ use super::sweep::Sweeper;
 use crate::maintenance::job::{Backoff, Job, JobError, Worker};
 use crate::maintenance::metrics::StorageMetrics;
 use crate::shards::compaction_policy;
-use crate::stores::ownership::Ownership;
+use crate::store_ownership::check::Ownership;
 
 #[derive(Debug, Default)]
 pub(crate) struct Tierer {

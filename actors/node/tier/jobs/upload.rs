@@ -30,7 +30,7 @@ use crate::maintenance::metrics::StorageMetrics;
 use crate::maintenance::report::ProbeTier;
 use crate::metadata::catalogue::change_catalogue;
 use crate::shards::state_machine::{self, IndexedBlocks, StateMachineError};
-use crate::stores::ownership::{Ownership, TierUse, sweep_facts};
+use crate::store_ownership::check::{Ownership, TierUse, sweep_facts};
 use crate::tier::TierLocation;
 
 /// An upload in progress.

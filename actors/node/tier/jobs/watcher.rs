@@ -6,7 +6,7 @@ use millpond_core::limits;
 use tokio::time::Instant;
 
 use crate::maintenance::job::{Job, JobError, Worker};
-use crate::stores::ownership::{Ownership, TierUse};
+use crate::store_ownership::check::{Ownership, TierUse};
 
 #[derive(Debug, Default)]
 pub(crate) struct Watcher {

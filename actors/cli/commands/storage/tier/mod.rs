@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_actors::backup::store::BackupStore;
-use millpond_actors::stores::ownership::MARKERS_DIR;
+use millpond_actors::store_ownership::check::MARKERS_DIR;
 use millpond_api::backup::{AcceptLossRequest, ShardTierReport};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::{ClusterId, ShardId};

@@ -12,7 +12,7 @@ use millpond_core::storage::tier::TieredBundle;
 use serde::de::DeserializeOwned;
 
 use super::StoreChangeError;
-use super::ownership::{Ownership, TierUse};
+use super::check::{Ownership, TierUse};
 use crate::backup::{locations, peer};
 use crate::context::NodeContext;
 use crate::http::common::body::read_json_limited;

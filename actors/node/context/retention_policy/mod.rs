@@ -279,7 +279,7 @@ mod tests {
     use millpond_core::retention::AcceptedRetention;
 
     use super::*;
-    use crate::context::retention::settled::Recorder;
+    use crate::context::retention_policy::settled::Recorder;
     use crate::context::state::NodeAnnouncement;
     use crate::peers::links::tests::formed_cluster;
     use crate::shards::transfer::tests::pair_of;

@@ -2,7 +2,7 @@
 //! unless the request accepts that.
 
 mod adoption;
-pub mod ownership;
+pub mod check;
 mod relocation;
 pub mod routes;
 pub(crate) mod spare_keys;
@@ -19,13 +19,13 @@ use tokio::time::{Instant, sleep};
 
 use crate::backup::peer;
 use crate::backup::store::BackupStoreError;
-use crate::context::retention::settled::Recorder;
+use crate::context::retention_policy::settled::Recorder;
 use crate::context::state::LEADER_POLL;
 use crate::deletes::requests::DeleteError;
 use crate::maintenance::StorageHandle;
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, record_settings, settle_rules};
 use crate::runtime::env::store::{ObjectStore, StoreError};
-use crate::stores::ownership::{Ownership, OwnershipError, TierUse};
+use crate::store_ownership::check::{Ownership, OwnershipError, TierUse};
 use crate::tier::TierDirectory;
 
 #[derive(Debug, thiserror::Error)]

@@ -24,7 +24,7 @@ use crate::backup::store::BackupStoreError;
 use crate::backup::{claims, peer};
 use crate::maintenance::StorageHandle;
 use crate::runtime::env::store::{ObjectStore, StoreErrorKind};
-use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError, marked_tiers};
+use crate::store_ownership::check::{MARKERS_DIR, Ownership, OwnershipError, marked_tiers};
 use crate::tier::descriptions::{Descriptions, described, unless_damaged};
 use crate::tier::{FormerTier, TierDirectory};
 

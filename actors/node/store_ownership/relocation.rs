@@ -24,7 +24,7 @@ use crate::context::state::LEADER_POLL;
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::propose;
 use crate::runtime::env::store::{ObjectStore, StoreErrorKind};
-use crate::stores::ownership::{MARKERS_DIR, Ownership, OwnershipError};
+use crate::store_ownership::check::{MARKERS_DIR, Ownership, OwnershipError};
 use crate::tier::descriptions::described;
 use crate::tier::{FormerTier, TierDirectory, TierLocation, directory_url};
 
