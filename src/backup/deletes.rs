@@ -192,7 +192,7 @@ impl SavedDelete {
     #[must_use]
     pub fn summary(&self) -> String {
         let Self { id, request: request @ DeleteRequest { tenant, requested_by, start, end, .. }, .. } = self;
-        let query = match request.selection().filter(|_| !request.has_lost_query()) {
+        let query = match request.known_selection() {
             Some(selection) if selection.restriction.is_empty() => selection.query.clone(),
             Some(selection) => format!("{} (only in the streams of its requester's token)", selection.query),
             None => format!("finished, so its query is gone; ask {requested_by} to repeat it"),

@@ -119,6 +119,11 @@ impl DeleteRequest {
         Self { erase_at: i64::MAX, stage: DeleteStage::Hidden(self.selection().cloned().unwrap_or_else(lost)), ..self }
     }
 
+    /// Like [`Self::selection`], unless its query is lost.
+    pub fn known_selection(&self) -> Option<&DeleteSelection> {
+        self.selection().filter(|_| !self.has_lost_query())
+    }
+
     /// Returns true if the request's records are back and cannot be told from the others, so reads of its range must fail.
     pub fn has_lost_query(&self) -> bool {
         self.is_held() && self.selection().is_some_and(|selection| selection.query == LOST_QUERY)

@@ -272,8 +272,8 @@ pub enum QueryError {
     Cancelled,
     /// The query overlaps a delete request that has lost its query. Such a request needs cluster version 11.
     #[error(
-        "a restore has brought back deleted records between {:.0} and {:.0}; that range cannot be read until their delete request is \
-         repeated. See `millpond delete list`", to_rfc3339(*start), to_rfc3339(*end)
+        "a restore has brought back deleted records between {:.0} and {:.0}; that range cannot be read until their delete request gets \
+         its query. Find it with `millpond delete list`, and run `millpond delete confirm ID --query QUERY`", to_rfc3339(*start), to_rfc3339(*end)
     )]
     DeleteUnapplied { start: i64, end: i64 },
 }

@@ -78,7 +78,7 @@ async fn search(worker: &Worker, restore: Versioned<RestoreProgress>) -> Result<
 
 /// A backup store keeps the query of a finished request for as long as one of its backups has the records.
 async fn with_query(worker: &Worker, missed: SavedDelete) -> Result<SavedDelete, JobError> {
-    let has_query = |saved: &SavedDelete| saved.request.selection().is_some() && !saved.request.has_lost_query();
+    let has_query = |saved: &SavedDelete| saved.request.known_selection().is_some();
     if has_query(&missed) {
         return Ok(missed);
     }

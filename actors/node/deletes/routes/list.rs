@@ -117,7 +117,7 @@ impl Listing {
             id: versioned.name.clone(),
             tenant: request.tenant.clone(),
             requested_by: request.requested_by.clone(),
-            query: request.selection().filter(|_| !request.has_lost_query()).map(|selection| selection.query.clone()),
+            query: request.known_selection().map(|selection| selection.query.clone()),
             start: to_rfc3339(request.start).to_string(),
             end: to_rfc3339(request.end).to_string(),
             stage,
@@ -174,7 +174,7 @@ pub(super) async fn loki(storage: StorageHandle, request: Request) -> Result<Res
             request_id: &versioned.name,
             start_time: request.start.div_euclid(SECOND),
             end_time: request.end.div_euclid(SECOND),
-            query: request.selection().filter(|_| !request.has_lost_query()).map_or("", |selection| &selection.query),
+            query: request.known_selection().map_or("", |selection| &selection.query),
             status: match request.stage {
                 DeleteStage::Hidden(_) => "received".to_owned(),
                 DeleteStage::Erasing { .. } | DeleteStage::Purging { .. } => {

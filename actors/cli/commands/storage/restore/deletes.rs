@@ -68,9 +68,7 @@ impl<'a> Requests<'a> {
         let is_lost = |saved: &mut SavedDelete| saved.request.has_lost_query();
         let lost = source.extract_if(.., is_lost).chain(relatives.extract_if(.., is_lost)).map(|it| it.id).collect();
         // Either the store has missed these or the tier their cancellation, so the operator is asked.
-        for published in
-            tier.all_deletes().filter(|it| it.request.selection().is_some() && !it.request.has_lost_query())
-        {
+        for published in tier.all_deletes().filter(|it| it.request.known_selection().is_some()) {
             if source.iter().chain(&relatives).all(|saved| saved.id != published.id) {
                 let is_own = published.cluster == manifest.cluster().0;
                 relatives.push(if is_own {
