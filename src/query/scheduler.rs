@@ -6,6 +6,9 @@
 //! Query memory is a shared pool and a reserve. A query may take an eighth of what other queries leave of the pool. One large query at a
 //! time may use the reserve, so it can always finish. A query at its memory limit is not scheduled.
 //!
+//! Two queries that hold the reserves of two nodes would wait for each other's. So one aggregation of another node may borrow whatever
+//! memory is free. It never waits for more: a read that does not fit fails, and its query takes smaller passes.
+//!
 //! The size of a read is known only when it completes, and several reads may be in flight. A result that does not fit is discarded and read
 //! again later, so total memory stays within the limit.
 //!
@@ -20,6 +23,8 @@ const SHARE_DIVISOR: u64 = 8;
 /// A query may exceed its fair share of memory while less than this many quarters of the shared pool are in use. The rest of the pool is
 /// kept for small queries.
 const EXCESS_QUARTERS: u64 = 3;
+/// A borrower leaves one in this many bytes of the shared pool to small queries.
+const UNLENT_DIVISOR: u64 = 16;
 /// One in this many time slices goes to the longest-waiting query.
 const OLDEST_EVERY: u64 = 8;
 /// The CPU time in microseconds that a query may use before it drops from the highest priority class. The threshold doubles with each
@@ -56,6 +61,8 @@ pub enum QueryOrigin {
     Client,
     /// A read for another node, which has already admitted the query.
     Peer,
+    /// Like `Peer`, for a query that can take smaller passes.
+    PeerAggregation,
     /// A live tail query. It never finishes, so it may not use the memory reserved for one large query at a time.
     Tail,
 }
@@ -160,6 +167,8 @@ pub struct QueryScheduler {
     active: BTreeMap<SchedulerTicket, QueryId>,
     /// The one large query that may use the memory reserved outside the shared pool.
     reserve_holder: Option<QueryId>,
+    /// The one aggregation of another node that may use free memory beside the holder. It gets the reserve next.
+    borrower: Option<QueryId>,
     /// The total memory held by all queries.
     held: u64,
     /// The number of scheduling requests that wait to be granted, across all queries.
@@ -177,6 +186,7 @@ impl QueryScheduler {
             queries,
             active,
             reserve_holder: None,
+            borrower: None,
             held: 0,
             pending: 0,
             last_id: 0,
@@ -222,7 +232,13 @@ impl QueryScheduler {
             self.held -= state.held;
             self.pending -= state.pending.len();
         }
-        self.reserve_holder = self.reserve_holder.filter(|large| *large != query);
+        self.borrower.take_if(|borrower| *borrower == query);
+        self.reserve_holder = self.reserve_holder.filter(|large| *large != query).or_else(|| self.borrower.take());
+    }
+
+    /// Returns true if the query must fail a read that does not fit, instead of waiting.
+    pub fn is_borrower(&self, query: QueryId) -> bool {
+        self.borrower == Some(query)
     }
 
     /// Marks a client query as finished. It no longer counts as running, but holds the memory of its unsent response.
@@ -283,7 +299,11 @@ impl QueryScheduler {
             self.reserve_holder = Some(query);
         }
         let may = is_small || state.kind == QueryOrigin::Tail || self.reserve_holder == Some(query);
-        let fits = may && self.held + more <= self.limits.bytes;
+        let fits = if self.borrower == Some(query) {
+            self.held + more <= self.limits.bytes - common / UNLENT_DIVISOR
+        } else {
+            may && self.held + more <= self.limits.bytes
+        };
         if fits {
             self.adjust_memory(query, more, 0);
         } else {
@@ -334,6 +354,9 @@ impl QueryScheduler {
 
     /// Returns true if the query may take more memory. `share` is the number of bytes that one query may currently hold in the shared pool.
     fn has_memory(&self, share: u64, query: QueryId, state: &ScheduledQueryState) -> bool {
+        if self.is_borrower(query) {
+            return true;
+        }
         let is_large = self.reserve_holder == Some(query);
         if state.bytes_needed == 0 {
             return is_large || state.held <= share;
@@ -357,9 +380,9 @@ impl QueryScheduler {
         self.limits.bytes - self.limits.query_bytes_max()
     }
 
-    /// Returns the memory held by all queries except the one that uses the reserve.
+    /// Returns the memory held by all queries except the holder of the reserve and the borrower.
     fn pool_used(&self) -> u64 {
-        self.held - self.reserve_holder.map_or(0, |large| self.held_by(large))
+        self.held - self.reserve_holder.iter().chain(&self.borrower).map(|large| self.held_by(*large)).sum::<u64>()
     }
 
     /// Makes the memory reserve available again once the large query that uses it has finished and its remaining memory fits in the shared
@@ -367,7 +390,7 @@ impl QueryScheduler {
     fn release_reserve(&mut self) {
         let Some(state) = self.reserve_holder.and_then(|large| self.queries.get(&large)) else { return };
         if state.kind == QueryOrigin::Tail && state.held <= self.share().saturating_sub(state.held / SHARE_DIVISOR) {
-            self.reserve_holder = None;
+            self.reserve_holder = self.borrower.take();
         }
     }
 
@@ -387,7 +410,7 @@ impl QueryScheduler {
             return Some((ticket, None));
         }
         self.slices_granted += 1;
-        self.reserve_slices += u64::from(self.reserve_holder == Some(number));
+        self.reserve_slices += u64::from([self.reserve_holder, self.borrower].contains(&Some(number)));
         state.active += 1;
         self.active.insert(ticket, number);
         Some((ticket, Some(state.cpu_micros.max(FIRST_CLASS_MICROS))))
@@ -449,17 +472,29 @@ impl QueryScheduler {
         }
     }
 
-    /// If no query uses the memory reserve for large queries, assigns it to the query that has waited longest for memory.
+    /// Gives the reserve to the query that has waited longest for memory. If a client's query has it, which may wait for other nodes,
+    /// chooses a borrower instead.
     fn assign_reserve(&mut self) {
-        if self.reserve_holder.is_some() {
+        let holder = self.reserve_holder.and_then(|holder| self.queries.get(&holder));
+        if self.borrower.is_some() || holder.is_some_and(|holder| holder.kind != QueryOrigin::Client) {
             return;
         }
-        let share = self.share();
+        let (share, is_free) = (self.share(), holder.is_none());
         let lacks = self.queries.iter().filter(|(number, state)| {
-            state.is_running && state.kind != QueryOrigin::Tail && !self.has_memory(share, **number, state)
+            let may =
+                if is_free { state.kind != QueryOrigin::Tail } else { state.kind == QueryOrigin::PeerAggregation };
+            state.is_running && may && !self.has_memory(share, **number, state)
         });
         let waiting = lacks.filter_map(|(number, state)| Some((state.pending.first().min()?.0, *number)));
-        self.reserve_holder = waiting.min().map(|(_, number)| number);
+        let next = waiting.min().map(|(_, number)| number);
+        if is_free {
+            self.reserve_holder = next;
+            if next.is_some() {
+                self.assign_reserve();
+            }
+        } else {
+            self.borrower = next;
+        }
     }
 
     /// Returns the lowest priority class (least CPU time used) among the queries that are waiting only for a worker slot.
@@ -586,6 +621,22 @@ mod tests {
         scheduler.close(large);
         scheduler.close(other);
         assert_eq!(scheduler.held(), MIB);
+    }
+
+    #[test]
+    fn an_aggregation_of_another_node_does_not_wait_for_a_client_query() {
+        let mut scheduler = QueryScheduler::new(BOUNDS);
+        let [own, small] = [(); 2].map(|()| scheduler.open(QueryOrigin::Client));
+        let [first, second] = [(); 2].map(|()| scheduler.open(QueryOrigin::PeerAggregation));
+        assert!(scheduler.try_reserve(own, 60 * MIB));
+        assert!(scheduler.try_reserve(first, 20 * MIB) && scheduler.try_reserve(second, 20 * MIB));
+        assert!(try_start(&mut scheduler, first).is_some() && try_start(&mut scheduler, second).is_none());
+        assert!(scheduler.try_reserve(first, 24 * MIB) && !scheduler.try_reserve(first, MIB));
+        assert!(!scheduler.is_blocked_on_memory(first) && scheduler.try_reserve(small, MIB));
+        scheduler.close(first);
+        assert!(scheduler.grant().is_some() && scheduler.is_borrower(second));
+        scheduler.close(own);
+        assert_eq!((scheduler.reserve_holder, scheduler.borrower), (Some(second), None));
     }
 
     #[test]

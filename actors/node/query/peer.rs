@@ -14,7 +14,7 @@ use bytes::Bytes;
 use millpond_core::id::{BootId, NodeId, ShardId};
 use millpond_core::limits;
 use millpond_core::query::QueryError;
-use millpond_core::query::plan::ShardRequest;
+use millpond_core::query::plan::{ShardOperation, ShardRequest};
 use millpond_core::query::scheduler::QueryOrigin;
 use millpond_core::query::split::ReadOptions;
 use millpond_core::versioned;
@@ -165,15 +165,18 @@ impl PeerReadServer {
     }
 
     /// Returns the scheduler handle for a request. Concurrent reads of the same query share one handle.
-    fn query_handle(&self, from: NodeId, ticket: PeerReadId) -> QueryHandle {
+    fn query_handle(&self, from: NodeId, ticket: PeerReadId, operation: &ShardOperation) -> QueryHandle {
+        let has_passes =
+            matches!(operation, ShardOperation::Counts(_) | ShardOperation::Numbers(_)) && self.readers.may_partition();
+        let origin = if has_passes { QueryOrigin::PeerAggregation } else { QueryOrigin::Peer };
         let scheduler = self.readers.scheduler();
-        let Some((boot, query)) = ticket.query() else { return scheduler.open(QueryOrigin::Peer) };
+        let Some((boot, query)) = ticket.query() else { return scheduler.open(origin) };
         let mut costs = lock_unpoisoned(&self.handles);
         costs.retain(|_, cost| cost.is_open());
         if let Some(cost) = costs.get(&(from, boot, query)).and_then(WeakQueryHandle::upgrade) {
             return cost;
         }
-        let cost = scheduler.open(QueryOrigin::Peer);
+        let cost = scheduler.open(origin);
         costs.insert((from, boot, query), cost.downgrade());
         cost
     }
@@ -187,20 +190,21 @@ impl PeerReadServer {
             refuse(answer, &ShardReadFailure::NotNow("its node is serving too many reads for other nodes".to_owned()));
             return;
         };
-        let request = match PeerReadRequest::decode(&body) {
-            Ok(request) => request,
+        let decoded = PeerReadRequest::decode(&body).and_then(|it| Ok((ShardRequest::decode(&it.request)?, it)));
+        let (of_shard, request) = match decoded {
+            Ok(both) => both,
             Err(error) => return refuse(answer, &failed(error)),
         };
         let read = (from, request.ticket);
         let (leave, cancelled) = oneshot::channel();
         lock_unpoisoned(&self.reads).insert(read, leave);
-        let cost = self.query_handle(from, request.ticket);
+        let cost = self.query_handle(from, request.ticket, &of_shard.want);
         let reader = self.readers.reader(cost).with_options(request.options.clone());
         let reads = Arc::clone(&self.reads);
         spawn_for_request(async move {
             let outcome = tokio::select! {
                 biased;
-                outcome = self::read(&reader, &request) => Some(outcome),
+                outcome = self::read(&reader, &request, Arc::new(of_shard)) => Some(outcome),
                 _ = cancelled => None,
             };
             lock_unpoisoned(&reads).remove(&read);
@@ -237,8 +241,11 @@ fn downgrade_error(refusal: ShardReadFailure, shard: ShardId) -> ShardReadFailur
     }
 }
 
-async fn read(reader: &ShardReader, asked: &PeerReadRequest) -> Result<Bytes, ShardReadFailure> {
-    let request = Arc::new(ShardRequest::decode(&asked.request).map_err(failed)?);
+async fn read(
+    reader: &ShardReader,
+    asked: &PeerReadRequest,
+    request: Arc<ShardRequest>,
+) -> Result<Bytes, ShardReadFailure> {
     let timeout = Duration::from_millis(asked.patience).min(limits::QUERY_DEADLINE_MAX);
     let reading = async {
         match asked.source {
@@ -255,7 +262,7 @@ async fn read(reader: &ShardReader, asked: &PeerReadRequest) -> Result<Bytes, Sh
 
 #[cfg(test)]
 mod tests {
-    use millpond_core::query::plan::{OffsetQuery, ShardOperation};
+    use millpond_core::query::plan::OffsetQuery;
     use millpond_core::query::split::{OffsetRange, ReadExtent};
     use proptest::prelude::*;
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond_core::id::{ClusterVersion, NodeId, ShardId};
+use millpond_core::id::{NodeId, ShardId};
 use millpond_core::query::QueryError;
 use millpond_core::query::merge::{MergeLimits, QueryResult, ResultMerger};
 use millpond_core::query::partial::ScanStats;
@@ -280,7 +280,7 @@ impl GatheredResults {
                 ExcessSeries::Keep => usize::MAX,
             },
             may_truncate: request.excess_series == ExcessSeries::Drop,
-            may_partition: context.state.cluster().version() >= ClusterVersion::RECOVERY,
+            may_partition: readers.may_partition(),
         };
         let mut gather = readers.gather(request.query.clone(), &request.scope, limits).with_explain(request.explain);
         if let Some(page) = &request.page {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use millpond_api::replicas::ReplicaPhase;
 use millpond_core::deletion::DeleteRequest;
 use millpond_core::health::ClusterHealth;
-use millpond_core::id::{Offset, RaftIndex, ShardId};
+use millpond_core::id::{ClusterVersion, Offset, RaftIndex, ShardId};
 use millpond_core::limits;
 use millpond_core::query::deletion::DeletionSet;
 use millpond_core::query::merge::{MergeLimits, ResultMerger};
@@ -154,6 +154,11 @@ impl ShardReaderFactory {
         let deletes = self.context.state.cluster().current().catalogue().version::<DeleteRequest>();
         let (options, fence) = (ReadOptions::default(), Arc::new(AtomicU64::new(deletes.0)));
         ShardReader { readers: self.clone(), cost, options, result_bytes: 0, fence, stale: None }
+    }
+
+    /// See [`MergeLimits::may_partition`].
+    pub(super) fn may_partition(&self) -> bool {
+        self.context.state.cluster().version() >= ClusterVersion::RECOVERY
     }
 
     /// Returns the number of worker threads for scans.

@@ -376,7 +376,7 @@ impl QueryMemory {
     /// again once the query can continue.
     ///
     /// # Errors
-    /// `QueryError::Memory` if the query would exceed the per-query memory limit.
+    /// `QueryError::Memory` if the query would exceed the per-query memory limit, or what it can borrow.
     pub(super) fn try_resize(&mut self, bytes: usize) -> Result<bool, QueryError> {
         let Some(more) = bytes.checked_sub(self.bytes).filter(|more| *more > 0) else {
             self.resize(bytes);
@@ -388,6 +388,9 @@ impl QueryMemory {
             return Err(QueryError::Memory { max: most });
         }
         let fits = state.core.try_reserve(*number, more as u64);
+        if !fits && state.core.is_borrower(*number) {
+            return Err(QueryError::Memory { max: most });
+        }
         state.report_memory();
         drop(state);
         if fits {
