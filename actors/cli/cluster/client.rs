@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::failure::check_complete;
-use super::query::RETRY_TIMEOUT;
+use super::query::{QUERY_TIMEOUT, RETRY_TIMEOUT};
 use super::{Failure, Policy, Refusal, Request};
 use crate::commands::REQUEST_TIMEOUT;
 
@@ -181,17 +181,22 @@ impl ClusterClient {
         if let Some(failure) = failure {
             return Err(Failure::Unsent(format!("{} (at /livez, so the change was not sent)", failure.reason())));
         }
-        // A query may take a minute, so only a second request tells a slow one from a frozen node.
+        // A query may take minutes, so only a second request tells a slow one from a frozen node.
         let silence = async {
-            sleep(PROBE_INTERVAL).await;
+            sleep(if is_last { QUERY_TIMEOUT } else { PROBE_INTERVAL }).await;
             while probe().await.is_ok() {
                 sleep(PROBE_INTERVAL).await;
+            }
+            if is_last {
+                Failure::TimedOut(format!("{node}: no response, not even to /livez"))
+            } else {
+                Failure::abandoned(node, REQUEST_TIMEOUT)
             }
         };
         tokio::select! {
             biased;
             outcome = attempt => outcome,
-            () = silence, if !is_last && policy != Policy::Unrepeatable => Err(Failure::abandoned(node, REQUEST_TIMEOUT)),
+            failure = silence, if policy == Policy::Read || policy == Policy::Repeatable && !is_last => Err(failure),
         }
     }
 

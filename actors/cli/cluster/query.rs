@@ -8,12 +8,15 @@ use std::time::Duration;
 use anyhow::{Error, Result};
 use bytes::Bytes;
 use millpond_client::http::HttpResponse;
+use millpond_core::limits::QUERY_DEADLINE_MAX;
 use tokio::time::{Instant, timeout};
 
 use super::{ClusterClient, Failure, Policy, Request};
 use crate::commands::{TenantScopedNodesArgs, format_error_chain, url_query};
 
-/// The HTTP timeout for a query. Longer than the node's own query timeout.
+/// The HTTP timeout for a query. Longer than any `limits.query_timeout`.
+const LONGEST_QUERY: Duration = QUERY_DEADLINE_MAX.saturating_add(Duration::from_secs(5));
+/// Longer than the default of `limits.query_timeout`.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(65);
 /// How long a request in the middle of a result is retried. Long enough for an election or a restart.
 pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -52,7 +55,7 @@ pub(crate) struct QueryClient {
 impl QueryClient {
     pub(crate) fn new(args: &TenantScopedNodesArgs) -> Result<Self> {
         let (nodes, tenant) = args.nodes_and_tenant()?;
-        let cluster = nodes.connect(QUERY_TIMEOUT)?;
+        let cluster = nodes.connect(LONGEST_QUERY)?;
         Ok(Self { cluster, tenant, slowest: None, is_stale: false, stale_notices: BTreeMap::new() })
     }
 
@@ -93,7 +96,7 @@ impl QueryClient {
         let attempt = |node| async move {
             // A page can be slow for good reasons, so the other nodes get the full time.
             let slowest = slowest.filter(|_| first == node && cluster.has_several_nodes());
-            let limit = slowest.map_or(2 * QUERY_TIMEOUT, |slowest| STALL_TIMEOUT.max(10 * slowest));
+            let limit = slowest.map_or(2 * LONGEST_QUERY, |slowest| STALL_TIMEOUT.max(10 * slowest));
             let began = Instant::now();
             let response = timeout(limit, cluster.send_to(node, request)).await;
             Ok((response.map_err(|_| Failure::abandoned(node, limit))??, began.elapsed()))
