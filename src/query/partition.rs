@@ -26,8 +26,8 @@ pub struct SeriesPartition {
 pub enum BucketUse {
     #[default]
     None,
-    /// Returns the [`BucketBounds`] of the series outside the partition, with this many buckets.
-    Bound(usize),
+    /// Like `Only`, and returns the [`BucketBounds`] of the series outside the partition.
+    Bound(#[serde(with = "serde_bytes")] Vec<u8>),
     /// Reads only the buckets whose bits are set.
     Only(#[serde(with = "serde_bytes")] Vec<u8>),
 }
@@ -36,8 +36,7 @@ impl SeriesPartition {
     pub(crate) fn is_valid(&self) -> bool {
         let buckets = match &self.buckets {
             BucketUse::None => 1,
-            BucketUse::Bound(buckets) => *buckets,
-            BucketUse::Only(bits) => bits.len() * 8,
+            BucketUse::Bound(bits) | BucketUse::Only(bits) => bits.len() * 8,
         };
         buckets.is_power_of_two() && buckets <= PARTITION_BUCKETS_MAX
     }
@@ -51,8 +50,10 @@ impl SeriesPartition {
     #[inline]
     pub(crate) fn contains(&self, hash: u32) -> bool {
         let is_candidate = match &self.buckets {
-            BucketUse::Only(bits) => bits[(hash as usize / 8) & (bits.len() - 1)] >> (hash % 8) & 1 == 1,
-            BucketUse::None | BucketUse::Bound(_) => true,
+            BucketUse::Bound(bits) | BucketUse::Only(bits) => {
+                bits[(hash as usize / 8) & (bits.len() - 1)] >> (hash % 8) & 1 == 1
+            }
+            BucketUse::None => true,
         };
         is_candidate & (u64::from(hash) >= self.hashes.start) & (u64::from(hash) < self.hashes.end)
     }
@@ -66,7 +67,7 @@ impl BucketBounds {
     /// The bounds are empty unless the partition asks for them.
     pub(crate) fn of(partition: Option<&SeriesPartition>) -> Self {
         match partition.map(|partition| &partition.buckets) {
-            Some(BucketUse::Bound(buckets)) => Self(vec![0; buckets * size_of::<f32>()]),
+            Some(BucketUse::Bound(bits)) => Self(vec![0; bits.len() * 8 * size_of::<f32>()]),
             Some(BucketUse::None | BucketUse::Only(_)) | None => Self::default(),
         }
     }
@@ -99,20 +100,27 @@ impl BucketBounds {
         }
     }
 
+    /// Keeps [`Self::take_highest`] from returning the buckets whose bits are set.
+    pub(crate) fn remove(&mut self, bits: &[u8]) {
+        for (bounds, bits) in self.0.as_chunks_mut().0.chunks_mut(8).zip(bits).filter(|(_, bits)| **bits != 0) {
+            (0..8).filter(|at| bits >> at & 1 == 1).for_each(|at| bounds[at] = [0; 4]);
+        }
+    }
+
     /// Returns a bit for each bucket, which is set for about `count` of the highest bounds that suffice, or `None` if no bound does.
     /// Those buckets are not returned again.
     pub(crate) fn take_highest(&mut self, count: usize, suffices: impl Fn(f64) -> bool) -> Option<Vec<u8>> {
         // The bits of positive floats sort as the floats do. Zero marks a bucket without series, or one that was taken.
-        let bounds = self.0.as_chunks_mut().0;
+        let bounds = self.0.as_chunks().0;
         let open = bounds.iter().map(|bound| u32::from_le_bytes(*bound));
         let mut open: Vec<u32> = open.filter(|bits| *bits > 0 && suffices(f32::from_bits(*bits).into())).collect();
         let last = open.len().min(count).checked_sub(1)?;
         let lowest = *open.select_nth_unstable_by(last, |a, b| b.cmp(a)).1;
         let mut bits = vec![0; bounds.len() / 8];
-        for (at, bound) in bounds.iter_mut().enumerate().filter(|(_, bound)| u32::from_le_bytes(**bound) >= lowest) {
+        for (at, _) in bounds.iter().enumerate().filter(|(_, bound)| u32::from_le_bytes(**bound) >= lowest) {
             bits[at / 8] |= 1 << (at % 8);
-            *bound = [0; 4];
         }
+        self.remove(&bits);
         Some(bits)
     }
 }

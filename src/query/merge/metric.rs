@@ -17,7 +17,7 @@ use crate::error::QueryError;
 use crate::evaluate::{MetricEvaluator, MetricValue, Reducer, Series};
 use crate::partial::PartialData;
 use crate::partition::BucketBounds;
-use crate::plan::{MetricQuery, ShardOperation, can_push_down, leaves};
+use crate::plan::{CountQuery, MetricQuery, ShardOperation, UnwrapQuery, can_push_down, leaves};
 use crate::range::PartialAggregateKind;
 use crate::series::key_of;
 
@@ -200,6 +200,12 @@ impl MetricMerger {
             {
                 query.keep = PartialAggregateKind::Sketch;
             }
+            if let Some(running) = &self.stage
+                && let ShardOperation::Counts(CountQuery { window, .. })
+                | ShardOperation::Numbers(UnwrapQuery { window, .. }) = &mut operation
+            {
+                *window = running.planner.window(*window);
+            }
             self.pass.reads.push(RangeRead { leaf: *leaf, found: RangeAccumulator::new(&operation), operation });
         }
     }
@@ -271,6 +277,7 @@ impl MetricMerger {
         }
         if pass.bounds.bytes() > 0 {
             running.bounds = pass.bounds;
+            running.planner.accept_bounds(&mut running.bounds);
         }
         let cutoff = running.reducer.cutoff();
         let suffices = |bound| cutoff.is_none_or(|cutoff| windows.of_sum(bound) >= cutoff);

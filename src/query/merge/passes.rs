@@ -1,5 +1,8 @@
 //! Chooses the partitions of one stage. The number of series is not known in advance, so each pass is sized by the one before it, and a
 //! pass that does not fit is repeated with fewer series.
+//!
+//! A top list guesses its buckets from the bounds of a sample. The next pass reads those buckets and collects the bounds of all others,
+//! which mostly rule them out. The sample decides only the order in which buckets are read, so the result is exact.
 
 use millpond_base::limits::{PARTITION_BUCKETS_MAX, PARTITIONS_MAX};
 
@@ -8,8 +11,10 @@ use crate::partition::{BucketBounds, BucketUse, HASHES, SeriesPartition};
 
 /// By this factor a partition shrinks if it does not fit.
 const NARROWING: u64 = 4;
-/// A top list first reads one in this many buckets, those with the highest bounds. Their series mostly rule out all others.
-const FIRST_BUCKETS: usize = 256;
+/// A top list first reads one in this many buckets, those with the highest bounds.
+const FIRST_BUCKETS: usize = 4_096;
+/// The sample is the last of this many parts of the window.
+const SAMPLE_PARTS: i64 = 64;
 /// By this factor the number of buckets grows while others remain.
 const WIDENING: usize = 16;
 /// The query's memory for each bucket, so that the bounds of eight concurrent reads take half of it.
@@ -24,20 +29,43 @@ pub(super) struct PassPlanner {
     buckets: BucketUse,
     /// The number of buckets to read next.
     candidates: usize,
+    is_sampling: bool,
 }
 
 impl PassPlanner {
     /// `is_large` says that all series together are known not to fit.
     pub(super) fn new(is_large: bool) -> Self {
         let width = if is_large { HASHES / NARROWING } else { HASHES };
-        Self { start: 0, width, width_max: HASHES, buckets: BucketUse::None, candidates: 0 }
+        Self { start: 0, width, width_max: HASHES, buckets: BucketUse::None, candidates: 0, is_sampling: false }
     }
 
-    /// Begins with a pass that collects only bounds, for a query with this much memory.
+    /// Begins with a pass that collects only the bounds of a sample, for a query with this much memory.
     pub(super) fn with_bounds(bytes: usize) -> Self {
         let buckets: usize = 1 << (bytes / BYTES_PER_BUCKET).clamp(8, PARTITION_BUCKETS_MAX).ilog2();
         let candidates = buckets.div_ceil(FIRST_BUCKETS);
-        Self { start: HASHES, width: 0, width_max: 0, buckets: BucketUse::Bound(buckets), candidates }
+        Self {
+            start: HASHES,
+            width: 0,
+            width_max: 0,
+            buckets: BucketUse::Bound(vec![0; buckets / 8]),
+            candidates,
+            is_sampling: true,
+        }
+    }
+
+    /// Returns the part of a window that this pass reads.
+    pub(super) fn window(&self, whole: i64) -> i64 {
+        if self.is_sampling { (whole / SAMPLE_PARTS).max(1) } else { whole }
+    }
+
+    /// Takes the buckets that are being read out of the bounds of this pass. Their other partitions need no bounds.
+    pub(super) fn accept_bounds(&mut self, bounds: &mut BucketBounds) {
+        if !self.is_sampling
+            && let BucketUse::Bound(bits) = &mut self.buckets
+        {
+            bounds.remove(bits);
+            self.buckets = BucketUse::Only(std::mem::take(bits));
+        }
     }
 
     pub(super) fn partition(&self, labels: Option<LabelGrouping>) -> Option<SeriesPartition> {
@@ -68,8 +96,12 @@ impl PassPlanner {
 
     /// Starts over with the highest buckets that were not read yet. Returns false if no bound `suffices`.
     pub(super) fn next_buckets(&mut self, bounds: &mut BucketBounds, suffices: impl Fn(f64) -> bool) -> bool {
-        let Some(bits) = bounds.take_highest(self.candidates, suffices) else { return false };
-        *self = Self { buckets: BucketUse::Only(bits), candidates: self.candidates * WIDENING, ..Self::new(false) };
+        let buckets = match (bounds.take_highest(self.candidates, suffices), self.is_sampling) {
+            (bits, true) => bits.map_or_else(|| self.buckets.clone(), BucketUse::Bound),
+            (Some(bits), false) => BucketUse::Only(bits),
+            (None, false) => return false,
+        };
+        *self = Self { buckets, candidates: self.candidates * WIDENING, ..Self::new(false) };
         true
     }
 }
