@@ -144,10 +144,18 @@ impl TemplatedText {
     }
 
     /// Returns the `rank`th of the lines that are stored verbatim, without a template.
-    pub(super) fn raw_line(&self, rank: usize) -> Result<&[u8], BlockError> {
+    pub(in super::super) fn raw_line(&self, rank: usize) -> Result<&[u8], BlockError> {
         let (ends, raw) = self.raw()?;
         let from = if rank == 0 { 0 } else { ends[rank - 1] };
         Ok(&raw[from as usize..ends[rank] as usize])
+    }
+
+    /// If none of `rows` has a template, returns the rank of the first. For a few rows, this is faster than [`Self::grouping`].
+    pub(in super::super) fn raw_rank(&self, rows: Range<usize>) -> Result<Option<usize>, BlockError> {
+        let column = self.undecoded_grouping()?.filter(|column| column.len() == self.rows as usize);
+        let are_raw = |column: &Bytes| column.get(rows.clone()).is_some_and(|of| of.iter().all(|group| *group == 0));
+        let rank = column.filter(are_raw).map(|column| memchr::memchr_iter(0, &column[..rows.start]).count());
+        Ok(rank.filter(|rank| rank + rows.len() <= self.raw_rows))
     }
 
     /// Returns a decoder that reconstructs individual lines.

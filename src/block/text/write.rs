@@ -125,14 +125,21 @@ impl TextEncoder {
                 let cut = tokenizer.tokenize(line, |padded, span| {
                     values.push(interner.value(&padded[span.start..], span.end - span.start))
                 });
-                cut.unwrap_or_else(|| {
+                let Some(template) = cut else {
                     values.truncate(first);
-                    values.push(interner.value(line, line.len()));
-                    WHOLE_LINE_TEMPLATE
-                })
+                    return self.push_raw(line);
+                };
+                template
             }
         };
         rows.push(TokenizedRow { template: templates.add(template), values: first as u32 });
+    }
+
+    /// Adds a line without a template, so that reading it needs no variables.
+    pub(in super::super) fn push_raw(&mut self, line: &[u8]) {
+        self.rows
+            .push(TokenizedRow { template: self.templates.add(WHOLE_LINE_TEMPLATE), values: self.values.len() as u32 });
+        self.values.push(self.interner.value(line, line.len()));
     }
 
     /// Encodes the lines and returns their columns.

@@ -79,8 +79,8 @@ impl DistinctValues {
     }
 
     /// Chooses a full, partial or no dictionary, whichever is estimated to be smallest. `each` is the size in bits of one directly stored
-    /// value.
-    pub(super) fn choose(&self, each: u64) -> DictionaryChoice {
+    /// value. Numeric fields are aggregated twice as fast without a large dictionary, so there it has to save a quarter.
+    pub(super) fn choose(&self, each: u64, is_numeric_field: bool) -> DictionaryChoice {
         let (count, known) = (self.of.len() as u64, self.values.len() as u64);
         let times = |number: &u32| u64::from(self.values[*number as usize].1);
         // The estimated total size of the dictionary indexes for a value that occurs `times` times, in fixed-point bits.
@@ -108,7 +108,7 @@ impl DistinctValues {
             best = best.min(((common + rest) * each + indexes + ENCODING_BITS, common as usize));
         }
 
-        let plain = count * each;
+        let plain = if is_numeric_field && known > 256 { count * each * 3 / 4 } else { count * each };
         if dictionary <= plain && (known <= SMALL_DICTIONARY_LEN || dictionary <= best.0) {
             let mut order: Vec<u32> = (0..known as u32).collect();
             if known <= 256 {

@@ -55,6 +55,7 @@ pub(in super::super) struct ColumnMapper<'a> {
     strings: Option<LineDecoder<'a>>,
     /// Whether most strings of the current column are requested.
     are_many: bool,
+    has_tried_raw: bool,
     text: Vec<u8>,
     /// The bytes decoded so far. Each row is decoded at most once, so a valid block cannot exceed the block size limit.
     decoded: usize,
@@ -62,7 +63,7 @@ pub(in super::super) struct ColumnMapper<'a> {
 
 impl<'a> ColumnMapper<'a> {
     pub(in super::super) fn new(stored: &'a ValuesReader) -> Self {
-        Self { stored, strings: None, are_many: false, text: Vec::new(), decoded: 0 }
+        Self { stored, strings: None, are_many: false, has_tried_raw: false, text: Vec::new(), decoded: 0 }
     }
 
     /// Appends the result for the value at each of `ranks` to `out`. If there are as many ranks as values, they must be in order.
@@ -90,6 +91,8 @@ impl<'a> ColumnMapper<'a> {
                 self.map(entries, &codes, mapper, out)?;
             }
             VariableValues::PartialDictionary(both) => self.map_partial(both, ranks, mapper, out)?,
+            VariableValues::Texts(first, count @ ..BULK_STRINGS_MIN, _)
+                if self.map_raw(*first..first + count, ranks, mapper, out)? => {}
             _ if self.map_exceptions(values, ranks, mapper, out)? => {}
             _ if Self::map_all_numbers(values, ranks.len(), mapper, out) => {}
             VariableValues::Numbers(_, least, numbers) => {
@@ -112,11 +115,10 @@ impl<'a> ColumnMapper<'a> {
             VariableValues::Texts(first, count, _)
                 if ranks.len() == *count
                     && *count >= BULK_STRINGS_MIN
-                    && let Some(strings) = self.stored.templated_strings()? =>
+                    && self.stored.templated_strings()?.is_some() =>
             {
-                if first + count > strings.rows() as usize {
-                    return Err(malformed());
-                }
+                let strings = self.stored.templated_strings()?;
+                let strings = strings.filter(|all| first + count <= all.rows() as usize).ok_or_else(malformed)?;
                 let mut decoder = self.strings.take().map_or_else(|| strings.lines(), Ok)?;
                 self.map_texts(
                     *first..first + count,
@@ -142,6 +144,24 @@ impl<'a> ColumnMapper<'a> {
             VariableValues::SearchResults(_) => unreachable!("search results cannot be decoded"),
         }
         Ok(())
+    }
+
+    /// Maps some strings, unless any has a template. Finding that out scans all strings of the block, so it is tried only once.
+    fn map_raw<M: ValueMapper>(
+        &mut self,
+        all: Range<usize>,
+        ranks: &[u32],
+        mapper: &mut M,
+        out: &mut Vec<M::Output>,
+    ) -> Result<bool, BlockError> {
+        let is_first = !std::mem::replace(&mut self.has_tried_raw, true);
+        let Some(strings) = self.stored.templated_strings()?.filter(|_| is_first) else { return Ok(false) };
+        let Some(first) = strings.raw_rank(all)? else { return Ok(false) };
+        for rank in ranks {
+            self.text.extend_from_slice(strings.raw_line(first + *rank as usize)?);
+            out.push(self.map_appended(mapper)?);
+        }
+        Ok(true)
     }
 
     /// Maps values as text, in groups that fit in the CPU cache. One check of a group's UTF-8 is much faster than one for each value.

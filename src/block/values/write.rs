@@ -10,6 +10,9 @@ use super::{
     STRING_TAGS, StringStorage, ValueColumnIds, char_class_of,
 };
 
+/// A field's strings get no templates if each stands for this many rows. They then take little space, and are read without the others.
+const ROWS_PER_RAW_STRING: usize = 128;
+
 /// Encodes the values of template variables or metadata fields into a block's columns, choosing an encoding for each.
 #[derive(Debug)]
 pub(in super::super) struct ValuesEncoder {
@@ -107,7 +110,8 @@ impl ValuesEncoder {
         }
         let (plain, each) = plain(values, pool, self.columns.has_decimals);
         self.distinct.count(values);
-        match self.distinct.choose(each) {
+        let is_number = matches!(plain, NonDictionaryEncoding::Numbers(..) | NonDictionaryEncoding::Decimals(..));
+        match self.distinct.choose(each, is_number && self.has_typed_fields()) {
             DictionaryChoice::No => self.put_plain(values, pool, plain),
             DictionaryChoice::Full(order) => {
                 self.put_dictionary(pool, &order);
@@ -121,6 +125,11 @@ impl ValuesEncoder {
     /// Returns the distinct values that were passed to the last call of [`ValuesEncoder::put`].
     pub(in super::super) fn distinct(&self) -> impl Iterator<Item = &PackedValue> {
         self.distinct.values.iter().map(|(value, _)| value)
+    }
+
+    /// Returns true for the fields of block format 4, which queries aggregate.
+    fn has_typed_fields(&self) -> bool {
+        self.columns.has_decimals
     }
 
     fn put_constant(&mut self, value: &[u8]) {
@@ -173,12 +182,14 @@ impl ValuesEncoder {
                 };
                 let shape = STRING_TAGS.iter().find(|(_, of)| *of == kind);
                 self.encodings.push(shape.expect("every string class has a tag").0);
+                let are_raw = self.has_typed_fields() && values.len() * ROWS_PER_RAW_STRING <= self.distinct.of.len();
                 for value in values.iter().map(|value| value.text(pool)) {
                     match &mut self.texts {
                         StringsEncoder::Whole(lengths, texts) => {
                             put(lengths, value.len() as u64);
                             texts.extend_from_slice(value);
                         }
+                        StringsEncoder::Lines(lines) if are_raw => lines.push_raw(value),
                         StringsEncoder::Lines(lines) => lines.push(LineInput::Whole(value)),
                     }
                 }
