@@ -44,18 +44,23 @@ impl ExactSum {
     /// Each pass splits off the bits of all numbers down to a common position, high enough that those parts sum without rounding in any
     /// order (Rump, Ogita and Oishi, "Accurate Floating-Point Summation", 2008). Integers take one pass and typical decimals two.
     pub fn add_all(&mut self, numbers: &[f64]) {
+        let mut buffer = [0.0; SPLIT_CHUNK];
         for chunk in numbers.chunks(SPLIT_CHUNK) {
-            let mut rest = [0.0; SPLIT_CHUNK];
+            let rest = &mut buffer[..chunk.len().next_multiple_of(LANES)];
             rest[..chunk.len()].copy_from_slice(chunk);
-            let rest = &mut rest[..chunk.len().next_multiple_of(LANES)];
+            rest[chunk.len()..].fill(0.0);
             loop {
-                // The bits of magnitudes sort as the magnitudes do, with NaN last. Their high halves hold the exponent.
-                let highest = rest.iter().fold(0, |highest, number| highest.max((number.abs().to_bits() >> 32) as i32));
-                let power = f64::from_bits(u64::from(highest.cast_unsigned() >> 20) << 52);
-                if !(SPLIT_RANGE.0..SPLIT_RANGE.1).contains(&power) {
+                // The sum of the magnitudes bounds every partial sum.
+                let mut bounds = [0.0; LANES];
+                for lanes in rest.as_chunks::<LANES>().0 {
+                    bounds.iter_mut().zip(lanes).for_each(|(bound, number)| *bound += f64::abs(*number));
+                }
+                let bound: f64 = bounds.iter().sum();
+                if !(SPLIT_RANGE.0..SPLIT_RANGE.1).contains(&bound) {
+                    rest.iter().take_while(|_| bound != 0.0).for_each(|number| self.add(*number));
                     break;
                 }
-                let (shift, mut sums) = (power * (4 * SPLIT_CHUNK) as f64, [0.0; LANES]);
+                let (shift, mut sums) = (f64::from_bits(bound.to_bits() >> 52 << 52) * 8.0, [0.0; LANES]);
                 for lanes in rest.as_chunks_mut::<LANES>().0 {
                     for (sum, number) in sums.iter_mut().zip(lanes) {
                         let high = (shift + *number) - shift;
@@ -63,9 +68,6 @@ impl ExactSum {
                     }
                 }
                 self.add(sums.iter().sum());
-            }
-            if rest.iter().fold(false, |any, number| any | (*number != 0.0)) {
-                rest.iter().for_each(|number| self.add(*number));
             }
         }
     }

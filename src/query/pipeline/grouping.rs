@@ -39,14 +39,19 @@ impl RowSeries {
         counts
     }
 
-    /// Calls `each` with a series and a number of its rows, until all `rows` are counted.
+    /// Calls `each` with a series and a number of its rows, until all `rows` are counted. It may skip the series that are not wanted.
     #[inline]
-    pub fn count(&self, rows: Range<usize>, mut each: impl FnMut(u32, usize)) {
+    pub fn count(&self, rows: Range<usize>, is_wanted: impl Fn(u32) -> bool, mut each: impl FnMut(u32, usize)) {
         if rows.len() < self.numbers.len() {
             return rows.for_each(|row| each(self.get(row), 1));
         }
-        let counts = self.numbers.iter().zip(self.rows_per_code(rows));
-        counts.filter(|(_, count)| *count > 0).for_each(|(series, count)| each(*series, count));
+        // Without a branch, because a partition's series are unpredictable.
+        let (mut counted, mut kept) = (vec![(0, 0); self.numbers.len()], 0);
+        for (series, count) in self.numbers.iter().zip(self.rows_per_code(rows)) {
+            counted[kept] = (*series, count as u32);
+            kept += usize::from((count > 0) & is_wanted(*series));
+        }
+        counted[..kept].iter().for_each(|(series, count)| each(*series, *count as usize));
     }
 
     /// Like [`Self::count`], with the values of those rows.

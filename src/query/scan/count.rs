@@ -9,7 +9,7 @@ use millpond_block::rows::{ColumnProjection, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
 
 use super::chunk::OpenChunk;
-use super::partition_index::PartitionIndex;
+use super::partition_index::{PartitionIndex, is_inside};
 use super::segment_results::{SegmentOperator, decode_result};
 use super::step_counts::StepCounts;
 use super::stream_filter::PerStreamCache;
@@ -264,12 +264,13 @@ impl WindowCounter {
             let counted = RowSelection::of_rows(columns.rows());
             chunk.with_location(chunk.records.visit_lines(&counted, &mut |_, line| lengths.push(line.len())))?;
         }
+        let has_bounds = self.series.index.bounds.bytes() > 0;
         self.windows.split_rows(chunk, columns.rows(), |positions, range| {
             let mut add = |series, amounts| self.series.add(self.windows.points, series, range, amounts);
             if self.bytes_of_lines {
                 positions.for_each(|at| add(series.get(at), (1, lengths[at])));
             } else {
-                series.count(positions, |series, rows| add(series, (rows, 0)));
+                series.count(positions, |series| has_bounds | is_inside(series), |series, rows| add(series, (rows, 0)));
             }
         })?;
         Ok(columns.deferred())
