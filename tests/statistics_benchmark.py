@@ -138,12 +138,12 @@ class Node:
     def peak_mib(self):
         return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[1]) // 1024
 
-    def settle(self):
+    def settle(self, seconds=3):
         """Waits for compactions to end."""
         before = -1
-        while self.cpu_seconds() - before > 0.2:
+        while self.cpu_seconds() - before > seconds / 15:
             before = self.cpu_seconds()
-            time.sleep(3)
+            time.sleep(seconds)
 
 
 def timed(rounds, run, *arguments, **options):
@@ -227,7 +227,8 @@ def main():
                     node.send("/api/v1/records", clickhouse.ndjson(generated(start, records, first, min(BATCH, records - first))))
                     if first % 1_000_000 == 0:
                         print(f"sent {first} of {records} records", file=sys.stderr)
-                node.settle()
+                # An idle node seals its last records after 20 seconds. That belongs to the ingest, as ClickHouse's final merge does.
+                node.settle(25)
                 print(f"ingest: {node.cpu_seconds():.0f} CPU seconds; peak memory {node.peak_mib()} MiB")
                 loaded.write_text(json.dumps([start, records]))
             node.settle()
