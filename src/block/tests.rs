@@ -419,6 +419,38 @@ fn low_cardinality_fields_are_counted_without_per_row_columns() {
 }
 
 #[test]
+fn few_distinct_strings_are_mapped_without_the_words_of_other_fields() {
+    let record = |n: usize| {
+        let fields =
+            [("first", format!("x{}", n % 2)), ("user", format!("u{n}")), ("route", format!("/v{}/cart", n % 20))];
+        let metadata = fields.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        Record { timestamp: 0, line: "".into(), metadata }
+    };
+    let stream = StreamRecords { labels: Labels::new([("app", "shop")]), records: (0..3_000).map(record).collect() };
+    let (flat, bytes) = seal(flat(&[stream], 0));
+    let sizes: Vec<_> = SealedBlockReader::open(bytes.clone()).unwrap().sizes().collect();
+    let from_words: u64 =
+        sizes.iter().skip_while(|(name, ..)| *name != "field words").map(|(_, stored, _)| stored).sum();
+    let damaged = flipped(&bytes, 8 * (bytes.len() - from_words as usize));
+    assert!(read_l1(damaged.clone()).is_err() && read_l1(bytes).unwrap() == flat);
+
+    struct Version;
+    impl ValueMapper for Version {
+        type Output = u32;
+
+        fn text(&mut self, value: &str) -> u32 {
+            value.strip_prefix("/v").unwrap().strip_suffix("/cart").unwrap().parse().unwrap()
+        }
+    }
+    for rows in [(0..3_000).collect(), vec![7, 2_999]] {
+        let (records, mut versions) =
+            (SealedBlockReader::open(damaged.clone()).unwrap().records().unwrap(), rows.clone());
+        records.map_field(&rows, &|name| name == "route", &mut Version, &mut versions).unwrap();
+        assert!(versions.into_iter().eq(rows.iter().map(|row| row % 20)));
+    }
+}
+
+#[test]
 fn a_block_is_full_before_its_schemas_outnumber_two_bytes() {
     let (mut encoder, mut rows) = (l1::BlockEncoder::new(BlockFormat::NEWEST), 0);
     let stream = Stream { tenant: "t".into(), labels: Labels::new([("a", "b")]) };

@@ -1,5 +1,6 @@
 //! `millpond stats`, queries that need several passes, and the limits that dashboards meet.
 
+use futures_util::future::join_all;
 use serde_json::Value;
 
 use crate::deletes::form;
@@ -9,7 +10,11 @@ const API: &str = r#"{service_name="api"}"#;
 
 /// Returns the CSV and standard error of `millpond stats`.
 async fn stats(world: &TestCluster, arguments: &str) -> (String, String) {
-    let command = format!("stats {arguments} -o csv --node {}", world.url(1));
+    stats_on(world, 1, arguments).await
+}
+
+async fn stats_on(world: &TestCluster, node: u64, arguments: &str) -> (String, String) {
+    let command = format!("stats {arguments} -o csv --node {}", world.url(node));
     let output = world.command(&command.split(' ').collect::<Vec<_>>()).await;
     (String::from_utf8(output.stdout).unwrap().replace("\r\n", "|"), String::from_utf8(output.stderr).unwrap())
 }
@@ -70,11 +75,13 @@ async fn three_nodes_rank_and_count_more_series_than_fit_in_a_query() {
     // Long values make few records take 80 MB as series.
     let user = |n: usize| format!("u{n} {}", "padding ".repeat(250));
     for first in (0..40_000).step_by(2_000) {
-        world
-            .store(1, API, &(first..first + 2_000).map(|n| format!("user={:?} ms={n}", user(n))).collect::<Vec<_>>())
-            .await;
+        let lines: Vec<_> = (first..first + 2_000).map(|n| format!("user={:?} ms={n}", user(n))).collect();
+        world.store(1, &format!(r#"{{part="{first}"}}"#), &lines).await;
     }
-    assert_eq!(stats(&world, "--measure distinct(user)").await, ("distinct(user)|40000|".to_owned(), String::new()));
+    // Each query has the memory reserve of its own node, and needs memory on the others.
+    for found in join_all([1, 2, 3].map(|node| stats_on(&world, node, "--measure distinct(user)"))).await {
+        assert_eq!(found, ("distinct(user)|40000|".to_owned(), String::new()));
+    }
     let (top, notes) = stats(&world, "--by user --measure sum(ms),count --limit 1").await;
     assert_eq!(top, format!("user,sum(ms),count|{},39999,1|", user(39_999)), "{notes}");
     assert!(metric(&world, 1, "millpond_query_extra_passes_total").await >= 4);

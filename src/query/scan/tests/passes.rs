@@ -88,6 +88,22 @@ fn bounds_spare_a_top_list_most_passes() {
 }
 
 #[test]
+fn a_sample_saves_a_top_list_one_pass_and_a_misleading_one_changes_no_result() {
+    let [query, _] = queries("topk(1, sum by (user) (COUNT))");
+    // The sample is the timestamp 39.
+    for (leader_at, others_at, expected_passes) in [(39, 39, 3), (5, 39, 4), (5, 5, 4)] {
+        let record = |n: usize| {
+            let (user, timestamp) = if n.is_multiple_of(10) { (0, leader_at) } else { (n, others_at) };
+            TestRecord { shard: 0, stream: 0, timestamp, line: format!("user=u{user}"), level: None, seal: false }
+        };
+        let shards = [world(0, &[(0..1_000).map(record).collect()])];
+        let (found, passes) = run(&shards, &query, SMALL);
+        let exact = run(&shards, &query, MergeLimits::default()).0.unwrap();
+        assert_eq!((found.unwrap().data, passes), (exact.data, expected_passes), "{leader_at} {others_at}");
+    }
+}
+
+#[test]
 fn a_quantile_is_sketched_with_a_warning_only_if_its_values_do_not_fit() {
     let [query, _] = queries("quantile_over_time(0.95, TOOK) by ()");
     let [exact, sketched] =
