@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use millpond_base::id::{NodeId, RaftIndex, ShardId};
 use millpond_base::label::Labels;
 use millpond_base::limits::PARTIAL_BYTES_MAX;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::de::{SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::error::QueryError;
 use super::overview::PartialOverview;
@@ -77,8 +78,7 @@ pub struct CountSeries {
 }
 
 /// One shard's counts for all series of a metric query. It is sent as a list of [`CountSeries`], and held without an allocation per series.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(from = "Vec<CountSeries>")]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CountTable {
     keys: SeriesKeys,
     /// The points of all series, and where those of each series end.
@@ -115,8 +115,8 @@ impl CountTable {
     }
 }
 
-impl From<Vec<CountSeries>> for CountTable {
-    fn from(all: Vec<CountSeries>) -> Self {
+impl FromIterator<CountSeries> for CountTable {
+    fn from_iter<I: IntoIterator<Item = CountSeries>>(all: I) -> Self {
         let mut table = Self::default();
         for CountSeries { mut labels, points } in all {
             if !labels.is_sorted_by(|a, b| a.0 < b.0) {
@@ -125,6 +125,27 @@ impl From<Vec<CountSeries>> for CountTable {
             table.push(&key_of(labels.iter().map(|(name, value)| (&**name, &**value))), |out| out.extend(points));
         }
         table
+    }
+}
+
+/// Decodes one series at a time. A list of all would take several times the memory that the query reserves for the table.
+impl<'de> Deserialize<'de> for CountTable {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_seq(CountTableVisitor)
+    }
+}
+
+struct CountTableVisitor;
+
+impl<'de> Visitor<'de> for CountTableVisitor {
+    type Value = CountTable;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a list of series")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut all: A) -> Result<CountTable, A::Error> {
+        std::iter::from_fn(|| all.next_element::<CountSeries>().transpose()).collect()
     }
 }
 

@@ -133,5 +133,5 @@ fn counts_are_sent_as_the_list_of_series_that_earlier_releases_expect() {
         points,
     };
     let list = vec![series(&[], vec![(0, 1)]), series(&[("a", "é"), ("b", "2")], vec![(1, 300), (7, 2)])];
-    assert_eq!(crate::plan::encode(&CountTable::from(list.clone())), crate::plan::encode(&list));
+    assert_eq!(crate::plan::encode(&CountTable::from_iter(list.clone())), crate::plan::encode(&list));
 }
