@@ -40,6 +40,8 @@ pub(in super::super) struct NumericSearchHints {
     pub(in super::super) number: Option<usize>,
     /// The length of the shortest search string that consists only of lowercase hex digits.
     pub(in super::super) hex: Option<usize>,
+    /// If there is only one such string, its length and its first two digits.
+    pub(in super::super) only_hex: Option<(usize, [u8; 2])>,
     /// Whether any search string consists only of digits, points and minus signs.
     pub(in super::super) decimal: bool,
 }
@@ -48,9 +50,12 @@ impl NumericSearchHints {
     pub(in super::super) fn of<'a>(texts: impl Iterator<Item = &'a [u8]>) -> Self {
         texts.fold(Self::default(), |known, text| {
             let shortest = |known: Option<usize>, fits: bool| known.into_iter().chain(fits.then_some(text.len())).min();
+            let is_hex = text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+            let start = text.first_chunk().filter(|_| known.hex.is_none());
             Self {
                 number: shortest(known.number, text.iter().all(u8::is_ascii_digit)),
-                hex: shortest(known.hex, text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))),
+                hex: shortest(known.hex, is_hex),
+                only_hex: if is_hex { start.map(|start| (text.len(), *start)) } else { known.only_hex },
                 decimal: known.decimal || text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'-')),
             }
         })

@@ -9,6 +9,7 @@ use super::super::selection::RowSelection;
 use super::super::text::{NumericSearchHints, SearchStrings, mark_pieces};
 use super::read::VariableValues;
 use super::value::write_number;
+use super::write::pack_hex;
 use super::{DecodedStrings, EncodingIndex, StringStorage, ValueEncoding, ValuesReader, malformed};
 
 /// Whether a value or line matches a search.
@@ -161,21 +162,28 @@ impl VariableValues<'_> {
                     }
                 }
             }
-            Self::Deltas(_, numbers) => self.find_by_decoding(numbers.len(), hit, visit)?,
-            Self::Decimals(.., numbers) => self.find_by_decoding(numbers.len(), hit, visit)?,
-            Self::Hex(digits, bytes) => self.find_by_decoding(bytes.len() / digits.div_ceil(2), hit, visit)?,
+            Self::Deltas(_, numbers) => self.find_by_decoding(0..numbers.len(), hit, visit)?,
+            Self::Decimals(.., numbers) => self.find_by_decoding(0..numbers.len(), hit, visit)?,
+            Self::Hex(digits, bytes) => {
+                // A search string as long as the values can match only those that start as it does.
+                let (whole, mut start) = (fits.digits().only_hex.filter(|(len, _)| len == digits), Vec::new());
+                whole.into_iter().for_each(|(_, digits)| pack_hex(&digits, &mut start));
+                let values = bytes.chunks_exact(digits.div_ceil(2)).enumerate();
+                let candidates = values.filter(|(_, value)| start.first().is_none_or(|first| value[0] == *first));
+                self.find_by_decoding(candidates.map(|(at, _)| at), hit, visit)?;
+            }
         }
         Ok(())
     }
 
     fn find_by_decoding(
         &self,
-        count: usize,
+        candidates: impl Iterator<Item = usize>,
         hit: ValuePredicate<'_>,
         visit: &mut dyn FnMut(usize, MatchVerdict),
     ) -> Result<(), BlockError> {
         let mut value = Vec::new();
-        for at in 0..count {
+        for at in candidates {
             value.clear();
             self.write(at, &mut value)?;
             let hit = hit(&value);

@@ -142,6 +142,21 @@ fn extreme_alternating_integers_round_trip() {
 
 proptest! {
     #[test]
+    fn a_search_of_hex_values_finds_whole_ones_and_parts(
+        column in prop::collection::vec("[0a]{4}f", 2..20), needles in prop::collection::vec("[0a]{0,4}[fg]", 1..4),
+    ) {
+        let mut stores = ValuesEncoder::new(&COLUMNS, BlockFormat::NEWEST);
+        put(&mut stores, &column);
+        let stored = stored(block(&stores.write()));
+        let encoding = EncodingCursor::new(&stored).unwrap().next_encoding(column.len()).unwrap();
+        let hint = ValueSearchHint::Contains(text::NumericSearchHints::of(needles.iter().map(String::as_bytes)));
+        let matches = |value: &[u8]| needles.iter().any(|needle| value.ends_with(needle.as_bytes()));
+        let mut found = encoding.find_hits(&stored, column.len(), None, hint, &|value| matches(value).into()).unwrap();
+        found.sort_unstable();
+        prop_assert!(found.iter().map(|(at, _)| *at).eq((0..column.len()).filter(|at| matches(column[*at].as_bytes()))));
+    }
+
+    #[test]
     fn arbitrary_values_round_trip(columns in prop::collection::vec(
         prop_oneof![
             prop::collection::vec("[0-9]{1,20}", 1..40),
