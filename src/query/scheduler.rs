@@ -361,7 +361,8 @@ impl QueryScheduler {
         if state.bytes_needed == 0 {
             return is_large || state.held <= share;
         }
-        (is_large || state.kind == QueryOrigin::Tail) && self.held + state.bytes_needed <= self.limits.bytes
+        let is_small = state.held + state.bytes_needed <= share;
+        (is_large || is_small || state.kind == QueryOrigin::Tail) && self.held + state.bytes_needed <= self.limits.bytes
     }
 
     /// Returns true if any query is waiting for memory.
@@ -633,8 +634,9 @@ mod tests {
         assert!(try_start(&mut scheduler, first).is_some() && try_start(&mut scheduler, second).is_none());
         assert!(scheduler.try_reserve(first, 24 * MIB) && !scheduler.try_reserve(first, MIB));
         assert!(!scheduler.is_blocked_on_memory(first) && scheduler.try_reserve(small, MIB));
+        assert!(!scheduler.try_reserve(small, 4 * MIB) && scheduler.is_blocked_on_memory(small));
         scheduler.close(first);
-        assert!(scheduler.grant().is_some() && scheduler.is_borrower(second));
+        assert!(scheduler.grant().is_some() && scheduler.is_borrower(second) && !scheduler.is_blocked_on_memory(small));
         scheduler.close(own);
         assert_eq!((scheduler.reserve_holder, scheduler.borrower), (Some(second), None));
     }
