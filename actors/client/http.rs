@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use crate::credentials::Credentials;
 pub use crate::encoder::{PushStreamEncoder, encode};
 pub use crate::error_code::{ERROR_HEADER, ErrorDetails, TAIL_CANCELLED, is_cancellation};
-use crate::limits::CONNECT_TIMEOUT;
+use crate::limits::{CONNECT_TIMEOUT, KEEPALIVE_AFTER};
 pub use crate::push_outcome::PushOutcome;
 pub use crate::retrying_push::{PushAck, PushError, RetryingPushClient};
 
@@ -98,6 +98,7 @@ impl Client {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        connector.set_keepalive(Some(KEEPALIVE_AFTER));
         connector.enforce_http(false);
         let connector = HttpsConnector::from((connector, Arc::clone(&credentials.tls)));
         Self { pool: Pool::builder(TokioExecutor::new()).build(connector), credentials, deadline }

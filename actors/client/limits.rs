@@ -11,6 +11,8 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The default timeout of an attempt to query. A node gives up after 60 s.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(65);
+/// A silent connection is probed after this time. A host that has rebooted during a long request then resets it.
+pub(crate) const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 /// How long a request is retried by default. It covers an election and one attempt on a frozen node.
 pub(crate) const RETRY_FOR: Duration = Duration::from_secs(30);
 /// The timeout of a request for `/ready`, which does no work.

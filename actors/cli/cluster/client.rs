@@ -183,8 +183,10 @@ impl ClusterClient {
         }
         // A query may take minutes, so only a second request tells a slow one from a frozen node.
         let silence = async {
+            let began = Instant::now();
             sleep(if is_last { QUERY_TIMEOUT } else { PROBE_INTERVAL }).await;
-            while probe().await.is_ok() {
+            // A node that stops refuses new connections while it finishes its requests.
+            while probe().await.is_ok_and(|answer| answer.is_ok() || began.elapsed() < QUERY_TIMEOUT) {
                 sleep(PROBE_INTERVAL).await;
             }
             if is_last {
