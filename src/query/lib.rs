@@ -11,6 +11,7 @@ pub mod evaluate;
 pub mod exact;
 pub mod explain;
 pub mod filters;
+pub mod fingerprints;
 pub mod frame_cache;
 pub mod ip;
 mod lexer;

@@ -9,6 +9,7 @@ use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::error::QueryError;
+use super::fingerprints::FingerprintList;
 use super::overview::PartialOverview;
 use super::partition::BucketBounds;
 use super::plan::{decode, encode};
@@ -178,6 +179,8 @@ pub enum PartialData {
     Series(BTreeSet<NameValuePairs>),
     /// The result of a volume, fields or patterns request.
     Overview(PartialOverview),
+    /// The distinct series, for a partition that asks for nothing else.
+    Fingerprints(FingerprintList),
 }
 
 /// Statistics on the data that a scan read.
@@ -411,6 +414,7 @@ impl PartialResult {
                 records.sum::<usize>() + found.streams.iter().map(|stream| set(&stream.labels)).sum::<usize>()
             }
             PartialData::Counts(table) => table.bytes(),
+            PartialData::Fingerprints(list) => list.bytes(),
             PartialData::Folds(series) => {
                 let folds =
                     |series: &PartialAggregateSeries| series.folds.iter().map(|(_, fold)| fold.bytes()).sum::<usize>();

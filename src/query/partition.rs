@@ -19,6 +19,8 @@ pub struct SeriesPartition {
     pub labels: Option<LabelGrouping>,
     pub hashes: Range<u64>,
     pub buckets: BucketUse,
+    /// Whether a count at one point returns only the fingerprints of its series. Those then place them.
+    pub only_fingerprints: bool,
 }
 
 /// What a pass does with the buckets, into which the low bits of the hash divide the series.

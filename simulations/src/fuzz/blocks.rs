@@ -124,7 +124,7 @@ fn run_on_columns(mutator: &mut Mutator, records: &RecordReader, value: &str) ->
     columns
         .series(grouping.as_ref(), None, |keys| SeriesIndex::<()>::default().numbers(keys))
         .ok()
-        .map(|series| series.count(0..columns.rows().len(), |_| true, |_, _| {}))
+        .map(|series| series.count(0..columns.rows().len(), |_, _| {}))
 }
 
 /// Runs the operations that queries use, ignoring their results.

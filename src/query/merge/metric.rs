@@ -14,7 +14,7 @@ use super::stages::{BoundExpr, Input, Stage};
 use super::{ResultData, mismatch};
 use crate::ast::{AggregateOp, MetricExpr, RangeOp};
 use crate::error::QueryError;
-use crate::evaluate::{MetricEvaluator, MetricValue, Reducer, Series};
+use crate::evaluate::{MetricEvaluator, MetricValue, Reducer, Reduction, Series};
 use crate::partial::PartialData;
 use crate::partition::BucketBounds;
 use crate::plan::{CountQuery, MetricQuery, ShardOperation, UnwrapQuery, can_push_down, leaves};
@@ -160,7 +160,11 @@ impl MetricMerger {
     /// See [`super::ResultMerger::prefers_passes`].
     pub(super) fn prefers_passes(&self) -> bool {
         let is_first = self.limits.may_partition && self.stage.is_none() && self.pass.reads.len() == 1;
-        is_first && self.remaining.first_stage(0).is_some_and(|stage| self.is_top_of_sums(&stage))
+        is_first
+            && self
+                .remaining
+                .first_stage(0)
+                .is_some_and(|stage| self.is_top_of_sums(&stage) || self.is_distinct_count(&stage))
     }
 
     /// See [`super::ResultMerger::end_pass`].
@@ -217,12 +221,17 @@ impl MetricMerger {
             return Ok(());
         };
         let reads_all = stage.local.inputs.len() == self.query.expr.ranges().len() && self.known_bytes == 0;
+        let mut reduction = stage.reduction.clone();
         let planner = if self.is_top_of_sums(&stage) {
             PassPlanner::with_bounds(self.limits.bytes)
+        } else if self.is_distinct_count(&stage) {
+            // Each pass has already counted its series.
+            reduction = reduction.map(|count| Reduction { op: AggregateOp::Sum, ..count });
+            PassPlanner::with_fingerprints()
         } else {
             PassPlanner::new(reads_all && !self.is_sketched && !stage.labels.is_single())
         };
-        let reducer = Reducer::new(stage.reduction.clone());
+        let reducer = Reducer::new(reduction);
         self.stage = Some(RunningStage { stage, large, planner, reducer, bounds: BucketBounds::default() });
         Ok(())
     }
@@ -233,6 +242,13 @@ impl MetricMerger {
         ranking.is_some_and(|ranking| ranking.grouping.is_single())
             && self.query.points.count == 1
             && plain_range(&stage.local.expr).is_some_and(|op| can_push_down(AggregateOp::Sum, op))
+    }
+
+    fn is_distinct_count(&self, stage: &Stage) -> bool {
+        stage.reduction.as_ref().is_some_and(|it| it.op == AggregateOp::Count && it.grouping.is_single())
+            && self.query.points.count == 1
+            && plain_range(&stage.local.expr).is_some()
+            && stage.local.expr.ranges()[0].unwrap.is_none()
     }
 
     fn narrow(&mut self, mut running: RunningStage, error: QueryError) -> Result<(), QueryError> {

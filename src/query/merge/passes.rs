@@ -30,13 +30,27 @@ pub(super) struct PassPlanner {
     /// The number of buckets to read next.
     candidates: usize,
     is_sampling: bool,
+    only_fingerprints: bool,
 }
 
 impl PassPlanner {
     /// `is_large` says that all series together are known not to fit.
     pub(super) fn new(is_large: bool) -> Self {
         let width = if is_large { HASHES / NARROWING } else { HASHES };
-        Self { start: 0, width, width_max: HASHES, buckets: BucketUse::None, candidates: 0, is_sampling: false }
+        Self {
+            start: 0,
+            width,
+            width_max: HASHES,
+            buckets: BucketUse::None,
+            candidates: 0,
+            is_sampling: false,
+            only_fingerprints: false,
+        }
+    }
+
+    /// For a stage that needs only the number of series.
+    pub(super) fn with_fingerprints() -> Self {
+        Self { only_fingerprints: true, ..Self::new(false) }
     }
 
     /// Begins with a pass that collects only the bounds of a sample, for a query with this much memory.
@@ -50,6 +64,7 @@ impl PassPlanner {
             buckets: BucketUse::Bound(vec![0; buckets / 8]),
             candidates,
             is_sampling: true,
+            only_fingerprints: false,
         }
     }
 
@@ -70,10 +85,11 @@ impl PassPlanner {
 
     pub(super) fn partition(&self, labels: Option<LabelGrouping>) -> Option<SeriesPartition> {
         let hashes = self.start..self.start + self.width;
-        (self.width < HASHES || self.buckets != BucketUse::None).then(|| SeriesPartition {
+        (self.width < HASHES || self.buckets != BucketUse::None || self.only_fingerprints).then(|| SeriesPartition {
             labels,
             hashes,
             buckets: self.buckets.clone(),
+            only_fingerprints: self.only_fingerprints,
         })
     }
 

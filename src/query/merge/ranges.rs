@@ -9,6 +9,7 @@ use super::mismatch;
 use crate::ast::{LabelMatchOp, RangeAggregationExpr, RangeOp};
 use crate::error::QueryError;
 use crate::evaluate::Series;
+use crate::fingerprints::FingerprintSet;
 use crate::partial::{CountTable, ITEM_BYTES, PartialAggregateSeries, PartialData};
 use crate::plan::{ShardOperation, UnwrapQuery};
 use crate::range::{PartialAggregate, PartialAggregateKind, PointRange, RangeEvaluator};
@@ -76,6 +77,8 @@ pub(super) enum RangeAccumulator {
     Counts(CountsBySeries),
     /// The partial aggregates of unwrapped values for each series, and the kind of aggregate that they all are.
     Folds(PartialAggregateKind, FoldsBySeries),
+    /// Evaluates to one series without labels, whose value is the number of series.
+    Fingerprints(FingerprintSet),
 }
 
 /// Adds a shard's counts. Returns the growth in memory, including what the series take once they are evaluated.
@@ -94,6 +97,9 @@ fn add_counts(held: &mut CountsBySeries, found: &CountTable) -> usize {
 impl RangeAccumulator {
     pub(super) fn new(operation: &ShardOperation) -> Self {
         match operation {
+            _ if operation.partition().is_some_and(|partition| partition.only_fingerprints) => {
+                Self::Fingerprints(FingerprintSet::default())
+            }
             ShardOperation::Numbers(UnwrapQuery { keep, .. }) => Self::Folds(*keep, FoldsBySeries::default()),
             ShardOperation::Counts(_)
             | ShardOperation::Records(_)
@@ -121,7 +127,16 @@ impl RangeAccumulator {
                 let numbers = folds.map(|(_, fold)| fold.buffered_samples()).sum();
                 Ok((found.into_iter().map(|series| add_folds(held, series)).sum(), numbers))
             }
-            (Self::Counts(_) | Self::Folds(..), _) => Err(mismatch("has the wrong result type")),
+            (Self::Fingerprints(held), PartialData::Fingerprints(found)) => {
+                let before = held.bytes();
+                held.extend(found.as_slice().ok_or_else(|| mismatch("has an incomplete fingerprint"))?);
+                Ok((held.bytes().saturating_sub(before), 0))
+            }
+            // The read was split.
+            (Self::Fingerprints(_), PartialData::Counts(found)) if found.keys().is_empty() => Ok((0, 0)),
+            (Self::Counts(_) | Self::Folds(..) | Self::Fingerprints(_), _) => {
+                Err(mismatch("has the wrong result type"))
+            }
         }
     }
 
@@ -132,6 +147,7 @@ impl RangeAccumulator {
         mut each: impl FnMut(&[u8], Vec<(u32, f64)>) -> Result<(), QueryError>,
     ) -> Result<(), QueryError> {
         match self {
+            Self::Fingerprints(set) => each(&[], Vec::from_iter((set.len() > 0).then_some((0, set.len() as f64)))),
             Self::Counts(index) => index.try_drain(|key, counts| each(key, windows.evaluate_counts(counts.into_vec()))),
             Self::Folds(_, index) => {
                 index.try_drain(|key, folds| each(key, windows.evaluate_folds(folds.into_iter().collect())))
@@ -158,6 +174,7 @@ impl RangeAccumulator {
             reserve(points.capacity() * size_of::<(u32, f64)>() + ITEM_BYTES).map(|()| Series { labels, points })
         };
         match self {
+            Self::Fingerprints(_) => unreachable!("fingerprints go straight to their reducer"),
             Self::Counts(index) => {
                 let sorted = index.into_sorted().into_iter();
                 sorted.map(|(labels, counts)| series(labels, windows.evaluate_counts(counts.into_vec()))).collect()

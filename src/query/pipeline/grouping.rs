@@ -39,19 +39,15 @@ impl RowSeries {
         counts
     }
 
-    /// Calls `each` with a series and a number of its rows, until all `rows` are counted. It may skip the series that are not wanted.
+    /// Calls `each` with a series and a number of its rows, until all `rows` are counted.
     #[inline]
-    pub fn count(&self, rows: Range<usize>, is_wanted: impl Fn(u32) -> bool, mut each: impl FnMut(u32, usize)) {
+    pub fn count(&self, rows: Range<usize>, mut each: impl FnMut(u32, usize)) {
         if rows.len() < self.numbers.len() {
             return rows.for_each(|row| each(self.get(row), 1));
         }
-        // Without a branch, because a partition's series are unpredictable.
-        let (mut counted, mut kept) = (vec![(0, 0); self.numbers.len()], 0);
-        for (series, count) in self.numbers.iter().zip(self.rows_per_code(rows)) {
-            counted[kept] = (*series, count as u32);
-            kept += usize::from((count > 0) & is_wanted(*series));
+        for (series, count) in self.numbers.iter().zip(self.rows_per_code(rows)).filter(|(_, count)| *count > 0) {
+            each(*series, count);
         }
-        counted[..kept].iter().for_each(|(series, count)| each(*series, *count as usize));
     }
 
     /// Like [`Self::count`], with the values of those rows.

@@ -9,7 +9,7 @@ use millpond_block::rows::{ColumnProjection, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
 
 use super::chunk::OpenChunk;
-use super::partition_index::{PartitionIndex, is_inside};
+use super::partition_index::PartitionIndex;
 use super::segment_results::{SegmentOperator, decode_result};
 use super::step_counts::StepCounts;
 use super::stream_filter::PerStreamCache;
@@ -17,8 +17,9 @@ use super::windows::{PointShift, SlidingWindows, needs_lines, series_key, skip_r
 use super::{ChunkProgress, ScanControlFn};
 use crate::ast::LabelGrouping;
 use crate::error::QueryError;
-use crate::partial::{CountTable, NameValuePairs};
-use crate::partition::BucketBounds;
+use crate::fingerprints::{Fingerprint, FingerprintSet, fingerprint, partition_hash};
+use crate::partial::{CountTable, NameValuePairs, PartialData};
+use crate::partition::{BucketBounds, SeriesPartition};
 use crate::pipeline::{ColumnarPlan, ERROR, LogPipeline, PipelineInput, matches_any_name};
 use crate::plan::{CountQuery, EvalPoints, encode};
 use crate::range::PointRange;
@@ -51,6 +52,19 @@ impl SeriesCounts {
     }
 }
 
+/// The series of a partition that asks only for fingerprints.
+struct DistinctSeries {
+    partition: SeriesPartition,
+    set: FingerprintSet,
+}
+
+impl DistinctSeries {
+    fn add(&mut self, mut found: Vec<Fingerprint>) {
+        found.retain(|found| self.partition.contains(partition_hash(found)));
+        self.set.extend(&found);
+    }
+}
+
 /// What the pipeline does with a record.
 #[derive(Clone, Copy)]
 enum RecordOutcome {
@@ -69,6 +83,8 @@ pub(super) struct WindowCounter {
     windows: SlidingWindows,
     grouping: Option<LabelGrouping>,
     series: SeriesCounts,
+    /// If set, it takes the place of `series`.
+    distinct: Option<DistinctSeries>,
     /// Caches the outcome for each stream's records that have no field that the query reads.
     by_stream: PerStreamCache<RecordOutcome>,
     /// While one segment is counted separately, the query's own evaluation times and counts.
@@ -78,7 +94,9 @@ pub(super) struct WindowCounter {
 impl WindowCounter {
     pub(super) fn new(query: &CountQuery) -> Result<Self, QueryError> {
         let pipeline = LogPipeline::new(&query.logs.stages)?;
+        let distinct = query.partition.clone().filter(|partition| partition.only_fingerprints);
         Ok(Self {
+            distinct: distinct.map(|partition| DistinctSeries { partition, set: FingerprintSet::default() }),
             plan: ColumnarPlan::for_metric(&pipeline, None, query.grouping.as_ref()),
             pipeline,
             lines: query.bytes || needs_lines(&query.logs.stages),
@@ -100,7 +118,8 @@ impl WindowCounter {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.series.bytes() + self.set_aside.as_ref().map_or(0, |(_, series)| series.bytes()) + self.plan.bytes()
+        let found = self.distinct.as_ref().map_or(self.series.bytes(), |distinct| distinct.set.bytes());
+        found + self.set_aside.as_ref().map_or(0, |(_, series)| series.bytes()) + self.plan.bytes()
     }
 
     /// Counts the matching records of a chunk.
@@ -133,15 +152,24 @@ impl WindowCounter {
         let mut done = 0;
         if !rows.is_empty() {
             let decoded = chunk.decode_rows(&rows, ColumnProjection { lines: self.lines, metadata: true })?;
-            let Self { pipeline, series, grouping, windows, .. } = self;
+            let Self { pipeline, series, distinct, grouping, windows, .. } = self;
             done = windows.process(pipeline, &decoded, self.lines, control, |_, range, processed| {
-                let number = series.index.number(&series_key(&processed.fields, grouping.as_ref())?);
+                let key = series_key(&processed.fields, grouping.as_ref())?;
+                if let Some(distinct) = distinct {
+                    distinct.add(vec![fingerprint(&key)]);
+                    return Ok(());
+                }
+                let number = series.index.number(&key);
                 let bytes = if self.bytes_of_lines { processed.line.len() } else { 0 };
                 series.add(windows.points, number, range, (1, bytes));
                 Ok(())
             })?;
         }
         Ok(skip_rows(rows, done))
+    }
+
+    fn may_use_stored_counts(&self) -> bool {
+        self.pipeline.needs_only_stored_data() && !self.bytes_of_lines && self.distinct.is_none()
     }
 
     /// Returns true if the query's result can depend on a field with this name. The pipeline must need only stored data.
@@ -173,8 +201,9 @@ impl WindowCounter {
 
     /// If the series of a chunk's records depends only on their stream, returns it for each stream that has matching records.
     fn series_by_stream(&mut self, chunk: &OpenChunk<'_>) -> Result<Option<Vec<Option<u32>>>, QueryError> {
-        let is_stored = self.pipeline.needs_only_stored_data() && !self.bytes_of_lines;
-        if !is_stored || chunk.with_location(chunk.records.has_field(&|name| self.reads_field(name)))? {
+        if !self.may_use_stored_counts()
+            || chunk.with_location(chunk.records.has_field(&|name| self.reads_field(name)))?
+        {
             return Ok(None);
         }
         let streams = chunk.records.streams().iter().zip(&chunk.visible_from);
@@ -233,7 +262,7 @@ impl WindowCounter {
         let (runs, streams) = (chunk.records.runs(), chunk.records.streams());
         let is_visible = |run: usize| chunk.visible_from[runs[run].0 as usize].is_some();
         let visible_rows: usize = (0..runs.len()).filter(|run| is_visible(*run)).map(|run| runs[run].1.len()).sum();
-        let is_stored = self.pipeline.needs_only_stored_data() && !self.bytes_of_lines && rows.len() == visible_rows;
+        let is_stored = self.may_use_stored_counts() && rows.len() == visible_rows;
         let Some(Some(range)) = self.windows.common_range(&chunk.span).filter(|_| is_stored) else { return Ok(false) };
         let names = chunk.with_location(chunk.records.field_names())?;
         let read: Vec<&str> = names.iter().map(|name| &**name).filter(|name| self.reads_field(name)).take(2).collect();
@@ -257,6 +286,17 @@ impl WindowCounter {
     fn count_on_columns(&mut self, chunk: &OpenChunk<'_>, rows: &RowSelection) -> Result<RowSelection, QueryError> {
         let mut columns = chunk.with_location(self.plan.run(&self.pipeline, &chunk.records, rows))?;
         columns.defer_errors();
+        if let Some(distinct) = &mut self.distinct {
+            let mut all = Vec::new();
+            let series = chunk.with_location(columns.series(self.grouping.as_ref(), None, |keys| {
+                all.extend(keys.iter().map(fingerprint));
+                (0..keys.len() as u32).collect()
+            }))?;
+            let mut found = Vec::with_capacity(all.len());
+            series.count(0..columns.rows().len(), |series, _| found.push(all[series as usize]));
+            distinct.add(found);
+            return Ok(columns.deferred());
+        }
         let series = chunk
             .with_location(columns.series(self.grouping.as_ref(), None, |keys| self.series.index.numbers(keys)))?;
         let mut lengths = Vec::new();
@@ -264,24 +304,26 @@ impl WindowCounter {
             let counted = RowSelection::of_rows(columns.rows());
             chunk.with_location(chunk.records.visit_lines(&counted, &mut |_, line| lengths.push(line.len())))?;
         }
-        let has_bounds = self.series.index.bounds.bytes() > 0;
         self.windows.split_rows(chunk, columns.rows(), |positions, range| {
             let mut add = |series, amounts| self.series.add(self.windows.points, series, range, amounts);
             if self.bytes_of_lines {
                 positions.for_each(|at| add(series.get(at), (1, lengths[at])));
             } else {
-                series.count(positions, |series| has_bounds | is_inside(series), |series, rows| add(series, (rows, 0)));
+                series.count(positions, |series, rows| add(series, (rows, 0)));
             }
         })?;
         Ok(columns.deferred())
     }
 
-    pub(super) fn finish(self) -> (CountTable, BucketBounds) {
+    pub(super) fn finish(self) -> (PartialData, BucketBounds) {
+        if let Some(distinct) = self.distinct {
+            return (PartialData::Fingerprints(distinct.set.into_list()), BucketBounds::default());
+        }
         let ((keys, counts), mut table) = (self.series.index.inside.into_parts(), CountTable::default());
         for (series, counts) in counts.into_iter().enumerate() {
             table.push(keys.get(series), |out| counts.append_to(self.windows.points.count, self.bytes_of_lines, out));
         }
-        (table, self.series.index.bounds)
+        (PartialData::Counts(table), self.series.index.bounds)
     }
 }
 

@@ -601,7 +601,7 @@ impl ShardScan {
             ScanOperator::Count(counter) => {
                 let counts;
                 (counts, bounds) = counter.finish();
-                PartialData::Counts(counts)
+                counts
             }
             ScanOperator::Aggregate(sampler) => {
                 let folds;

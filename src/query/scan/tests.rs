@@ -510,6 +510,7 @@ fn another_tenant_sees_nothing() {
         PartialData::Records(found) => found.records.len(),
         PartialData::Counts(_)
         | PartialData::Folds(_)
+        | PartialData::Fingerprints(_)
         | PartialData::Texts(_)
         | PartialData::Series(_)
         | PartialData::Overview(_) => {

@@ -50,7 +50,7 @@ fn a_small_result_is_the_same_in_several_passes() {
         "sort_desc(topk(5, sum by (user) (rate(TOOK))))",
         "bottomk(3, avg_over_time(TOOK) by (user))",
         "topk by (route) (2, sum by (route, user) (sum_over_time(TOOK)))",
-        "count(sum by (user) (COUNT))",
+        "count(sum by (user) (COUNT) > 2)",
         "stddev by (route) (max_over_time(TOOK))",
         "topk(1, count by (route) (sum by (route, user) (COUNT)))",
         "topk(3, count by (user) (sum by (route, user) (COUNT)))",
@@ -78,6 +78,20 @@ fn rows_that_are_grouped_on_columns_give_the_results_of_single_records() {
         let results =
             |stage| queries(&text.replace("STAGE", stage)).map(|query| run(&shards, &query, SMALL).0.unwrap().data);
         assert_eq!(results(""), results("| line_format `x`"), "{text}");
+    }
+}
+
+#[test]
+fn a_distinct_count_takes_fewer_passes_with_fingerprints() {
+    let shards = shards();
+    for stage in ["", "| line_format `x`"] {
+        let [instant, range] = queries(&format!("count(sum by (user) (count_over_time(LOGS {stage} [40ns])))"));
+        let passes = [(&instant, 60_000), (&instant, 9_000), (&range, 9_000)].map(|(query, bytes)| {
+            let (found, passes) = run(&shards, query, MergeLimits { bytes, ..SMALL });
+            assert_eq!(found.unwrap().data, run(&shards, query, MergeLimits::default()).0.unwrap().data);
+            passes
+        });
+        assert!(passes[0] == 2 && passes[1] > 3 && passes[2] > 2 * passes[1], "{passes:?}");
     }
 }
 
