@@ -67,6 +67,10 @@ pub fn sniff(start: &[u8]) -> Result<TextEncoding, NotTextError> {
     if start.get(257..262) == Some(b"ustar") {
         return Err(NotTextError::Known("a tar archive: extract it first"));
     }
+    // Every request is checked. Without an early exit, this is vectorized.
+    if start.iter().fold(true, |is_plain, byte| is_plain & ((*byte >= b' ') | (*byte == b'\n'))) {
+        return Ok(TextEncoding::Bytes);
+    }
     let pairs = start.chunks_exact(2);
     let (all, [high, low]) = (pairs.len(), [0, 1].map(|at| pairs.clone().filter(|pair| pair[at] == 0).count()));
     // Logs are mostly ASCII, so in UTF-16 every other byte is zero.

@@ -1,5 +1,5 @@
 //! A single-pass parser for the members of a JSON object. Log records consist mostly of strings without escapes, which are scanned here
-//! eight bytes at a time. Other values are left to `serde_json`.
+//! eight bytes at a time. Values other than those and plain numbers are left to `serde_json`.
 
 use bytes::Bytes;
 use millpond_base::record::SharedText;
@@ -63,11 +63,25 @@ impl<'b> JsonMemberParser<'b> {
     }
 
     /// Consumes a string if it has no escapes.
+    #[inline(always)]
     fn plain(&mut self) -> Option<&'b str> {
         let open = self.rest.strip_prefix('"')?;
         let (text, end) = open.split_at(plain_length(open.as_bytes()));
         self.rest = end.strip_prefix('"')?;
         Some(text)
+    }
+
+    /// Consumes a number without a sign or an exponent, if its member ends right after it.
+    fn plain_number(&mut self) -> Option<&'b str> {
+        let bytes = self.rest.as_bytes();
+        let digits = |from: usize| {
+            Some(bytes[from..].iter().take_while(|byte| byte.is_ascii_digit()).count()).filter(|digits| *digits > 0)
+        };
+        let whole = digits(0).filter(|digits| *digits == 1 || bytes[0] != b'0')?;
+        let end = if bytes.get(whole)? == &b'.' { whole + 1 + digits(whole + 1)? } else { whole };
+        let (number, rest) = self.rest.split_at(end);
+        self.rest = Some(rest).filter(|rest| rest.starts_with([',', '}']))?;
+        Some(number)
     }
 
     fn parsed<T: Deserialize<'b>>(&mut self) -> Option<T> {
@@ -109,9 +123,12 @@ impl<'b> JsonMemberParser<'b> {
         let value = match self.plain() {
             Some(text) => Some(JsonText::string(text_in_body(self.body, text))),
             None if self.rest.starts_with('"') => Some(JsonText::string(self.escaped()?)),
-            None => {
-                JsonTextSeed { body: self.body, depth: 1 }.of::<serde_json::Error>(self.parsed::<&RawValue>()?).ok()?
-            }
+            None => match self.plain_number() {
+                Some(number) => Some(JsonText { text: text_in_body(self.body, number), is_string: false }),
+                None => JsonTextSeed { body: self.body, depth: 1 }
+                    .of::<serde_json::Error>(self.parsed::<&RawValue>()?)
+                    .ok()?,
+            },
         };
         document.push(name, value);
         Some(())
@@ -145,7 +162,7 @@ mod tests {
 
     fn object() -> impl Strategy<Value = String> {
         const STRING: &str = r#""([a-z #!\[\]ü😀\x7f]{0,20}|\\["\\/bfnrt]|\\u00[0-7]c|\\ud83d\\ude00){0,4}""#;
-        let value = prop_oneof![STRING, r#"-?[1-9]\.5|true|\[ 1, "\\n" \]|\{"a": \{\}\}"#];
+        let value = prop_oneof![STRING, "[01.]{1,4}(e1)?", r#"-?[1-9]\.5|true|\[ 1, "\\n" \]|\{"a": \{\}\}"#];
         let member = (STRING, "[ \n]?:[ \t]?", value).prop_map(|(name, colon, value)| name + &colon + &value);
         prop::collection::vec(member, 0..4).prop_map(|members| format!("{{{} }}", members.join(",")))
     }

@@ -10,6 +10,7 @@ use millpond_base::limits::{
 use millpond_base::record::SharedText;
 use millpond_base::time::{ParsedTime, TimestampDefaults};
 
+use super::known_names::KnownNames;
 use super::time::{any_time_of_value, time_of_value};
 use super::{RawRecord, TextPairs};
 use crate::encoding;
@@ -32,37 +33,19 @@ pub(crate) enum MemberRole {
 /// timestamp.
 const VAGUE_TIME: u8 = 2;
 
+static ROLES: KnownNames<MemberRole> = KnownNames::new(&[
+    (MemberRole::Text(0), &["message", "msg", "_msg", "@m", "renderedmessage"]),
+    (MemberRole::Time(0), &["@timestamp"]),
+    (MemberRole::Time(1), &["ts", "timestamp", "time", "_time", "@t", "datetime", "asctime", "timemillis"]),
+    (MemberRole::Time(1), &["timeunixnano", "eventtime", "timecreated", "timegenerated", "__realtime_timestamp"]),
+    (MemberRole::Time(VAGUE_TIME), &["t", "date", "instant", "created", "time_local", "time_iso8601"]),
+    (MemberRole::Text(1), &["line", "log", "text", "short_message"]),
+    (MemberRole::Text(2), &["body", "event"]),
+]);
+
+#[inline]
 pub(crate) fn role(name: &[u8]) -> MemberRole {
-    let mut lower = [0; 20];
-    let name = match lower.get_mut(..name.len()) {
-        Some(lower) if name.iter().any(u8::is_ascii_uppercase) => {
-            lower.copy_from_slice(name);
-            lower.make_ascii_lowercase();
-            lower
-        }
-        Some(_) | None => name,
-    };
-    match name {
-        b"@timestamp" => MemberRole::Time(0),
-        b"ts"
-        | b"timestamp"
-        | b"time"
-        | b"_time"
-        | b"@t"
-        | b"datetime"
-        | b"asctime"
-        | b"timemillis"
-        | b"timeunixnano"
-        | b"eventtime"
-        | b"timecreated"
-        | b"timegenerated"
-        | b"__realtime_timestamp" => MemberRole::Time(1),
-        b"t" | b"date" | b"instant" | b"created" | b"time_local" | b"time_iso8601" => MemberRole::Time(VAGUE_TIME),
-        b"message" | b"msg" | b"_msg" | b"@m" | b"renderedmessage" => MemberRole::Text(0),
-        b"line" | b"log" | b"text" | b"short_message" => MemberRole::Text(1),
-        b"body" | b"event" => MemberRole::Text(2),
-        _ => MemberRole::Other,
-    }
+    ROLES.get(name).unwrap_or(MemberRole::Other)
 }
 
 /// The positions of a document's message and timestamp members.

@@ -15,6 +15,7 @@
 //! every record. That includes Loki pushes, whose sender chooses the timestamp and labels itself.
 
 mod document;
+mod known_names;
 mod kubernetes;
 mod labels;
 mod level;

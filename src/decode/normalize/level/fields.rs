@@ -3,6 +3,7 @@
 use millpond_base::record::SharedText;
 
 use super::{LogSeverity, of_line};
+use crate::normalize::known_names::KnownNames;
 
 /// The convention for interpreting a numeric log level, as implied by the name of its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,24 +18,13 @@ enum NumericLevelScale {
     Priority,
 }
 
-fn scale(name: &[u8]) -> Option<NumericLevelScale> {
-    // Most field names can be ruled out as level fields by their first letter.
-    if !matches!(name.first()?.to_ascii_lowercase(), b'l' | b's' | b'p' | b'@') {
-        return None;
-    }
-    let mut lower = [0; 16];
-    let lower = lower.get_mut(..name.len())?;
-    lower.copy_from_slice(name);
-    lower.make_ascii_lowercase();
-    Some(match &*lower {
-        b"@l" | b"level" | b"lvl" | b"log_level" | b"log.level" | b"loglevel" | b"levelname" | b"level_name"
-        | b"leveldisplayname" | b"severity" | b"severity_text" | b"severitytext" => NumericLevelScale::Common,
-        b"severity_number" | b"severitynumber" => NumericLevelScale::OpenTelemetry,
-        b"levelno" => NumericLevelScale::Python,
-        b"priority" => NumericLevelScale::Priority,
-        _ => return None,
-    })
-}
+static SCALES: KnownNames<NumericLevelScale> = KnownNames::new(&[
+    (NumericLevelScale::Common, &["level", "@l", "lvl", "log_level", "log.level", "loglevel", "levelname"]),
+    (NumericLevelScale::Common, &["level_name", "leveldisplayname", "severity", "severity_text", "severitytext"]),
+    (NumericLevelScale::OpenTelemetry, &["severity_number", "severitynumber"]),
+    (NumericLevelScale::Python, &["levelno"]),
+    (NumericLevelScale::Priority, &["priority"]),
+]);
 
 /// Removes the color codes around a value.
 fn uncolored(value: &[u8]) -> &[u8] {
@@ -105,7 +95,7 @@ fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: 
     };
     let mut numbered = None;
     for (name, value) in fields.clone() {
-        let Some(scale) = scale(name) else { continue };
+        let Some(scale) = SCALES.get(name) else { continue };
         let value = uncolored(value).trim_ascii();
         if let Some(level) = LogSeverity::of_word(value) {
             return Some(level);
