@@ -40,6 +40,7 @@ use super::bloom::TenantSalt;
 use super::fields::{FieldsEncoder, read_names};
 use super::frame::{BlockContainer, BlockFormat, BlockHeader, BlockWriter, Column};
 use super::ids::IdBloomKeys;
+use super::intern_table::is_same;
 use super::planes::{BytePlaneLayout, BytePlanes};
 use super::rows::RowMetadata;
 use super::text::{self, LineInput, TextEncoder};
@@ -151,7 +152,7 @@ impl BatchColumnsBuilder {
     }
 
     fn push_field(&mut self, at: usize, name: &[u8], value: &[u8]) {
-        if self.recent_names.get(at).is_none_or(|(_, place)| self.name_bytes[place.clone()] != *name) {
+        if self.recent_names.get(at).is_none_or(|(_, place)| !is_same(&self.name_bytes[place.clone()], name)) {
             self.recent_names.resize(self.recent_names.len().max(at + 1), Default::default());
             self.recent_names[at] = self.intern_name(name);
         }

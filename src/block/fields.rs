@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::column::{ColumnByteCursor, put};
 use super::frame::{BlockContainer, BlockFormat, Column};
 use super::grouping::{self, RowToGroupMap};
-use super::intern_table::InternTable;
+use super::intern_table::{InternTable, is_same};
 use super::records::{FieldSearch, ValueCountSink};
 use super::rows::RowMetadata;
 use super::selection::RowSelection;
@@ -136,7 +136,7 @@ impl FieldsEncoder {
     /// Interns a field name. Tries the previous row's field at the same position first, which usually matches.
     fn intern_name(&mut self, name: &[u8]) -> u32 {
         let last = self.row_schemas.last().and_then(|form| self.schemas[*form as usize].0.get(self.row.len()).copied());
-        if let Some(last) = last.filter(|last| *self.names[*last as usize] == *name) {
+        if let Some(last) = last.filter(|last| is_same(&self.names[*last as usize], name)) {
             return last;
         }
         let Self { names, known_names, .. } = self;

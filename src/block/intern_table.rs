@@ -59,11 +59,36 @@ impl InternTable {
     }
 }
 
+/// Compares like `==`. For the short strings that are interned, calling `memcmp` would cost more than comparing.
+#[inline(always)]
+pub fn is_same(a: &[u8], b: &[u8]) -> bool {
+    fn have_same_ends<const N: usize>(a: &[u8], b: &[u8]) -> bool {
+        (a.first_chunk::<N>() == b.first_chunk()) & (a.last_chunk::<N>() == b.last_chunk())
+    }
+    a.len() == b.len()
+        && match a.len() {
+            4..8 => have_same_ends::<4>(a, b),
+            8..16 => have_same_ends::<8>(a, b),
+            16..=32 => have_same_ends::<16>(a, b),
+            _ => a == b,
+        }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn strings_that_differ_in_any_byte_are_not_the_same() {
+        for zeros in (0..40).map(|len| vec![0; len]) {
+            assert!(is_same(&zeros, &zeros) && !is_same(&zeros, &vec![0; zeros.len() + 1]));
+            for at in 0..zeros.len() {
+                assert!(!is_same(&zeros, &[&zeros[..at], &[1], &zeros[at + 1..]].concat()));
+            }
+        }
+    }
 
     proptest! {
         #[test]

@@ -5,7 +5,7 @@
 //! never occurs in UTF-8.
 
 use millpond_base::label::Labels;
-use millpond_block::intern_table::InternTable;
+use millpond_block::intern_table::{InternTable, is_same};
 use millpond_block::{SLACK, overwrite};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -166,7 +166,7 @@ impl<T: Default> SeriesIndex<T> {
 
     #[inline]
     fn number_by_hash(&mut self, key: &[u8], hash: u64) -> u32 {
-        let (number, is_new) = self.table.intern(hash, |number| self.keys.get(number as usize) == key);
+        let (number, is_new) = self.table.intern(hash, |number| is_same(self.keys.get(number as usize), key));
         if is_new {
             self.keys.push(key);
             self.values.push(T::default());

@@ -3,7 +3,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::super::intern_table::InternTable;
+use super::super::intern_table::{InternTable, is_same};
 use super::DIGITS_MAX;
 
 /// The most bytes that a `PackedValue` holds inline. Longer values are stored in a separate buffer.
@@ -219,7 +219,7 @@ impl ValueInterner {
     #[inline(never)]
     fn long(&mut self, text: &[u8]) -> PackedValue {
         let Self { pool, long, known } = self;
-        let (number, is_new) = known.intern(xxh3_64(text), |number| long[number as usize].text(pool) == text);
+        let (number, is_new) = known.intern(xxh3_64(text), |number| is_same(long[number as usize].text(pool), text));
         if is_new {
             let from = pool.len();
             pool.extend_from_slice(text);
