@@ -140,15 +140,15 @@ impl<'a> BytePlaneIntegers<'a> {
 
     /// Returns each integer plus `least`.
     pub(super) fn floats(&self, least: f64) -> Vec<f64> {
-        // Only the conversion from `i32` is vectorized on every CPU.
-        let float =
-            |a: &u8, b: &u8, c: &u8| least + f64::from(i32::from(*a) | i32::from(*b) << 8 | i32::from(*c) << 16);
-        match self.planes[..usize::from(self.bytes)] {
-            [a] => a.iter().map(|a| float(a, &0, &0)).collect(),
-            [a, b] => a.iter().zip(b).map(|(a, b)| float(a, b, &0)).collect(),
-            [a, b, c] => a.iter().zip(b).zip(c).map(|((a, b), c)| float(a, b, c)).collect(),
-            _ => self.all().into_iter().map(|number| least + number as f64).collect(),
-        }
+        // Only the conversion from `i32` is vectorized on every CPU, and only in a loop of its own.
+        let join = |a: &u8, b: &u8, c: &u8| i32::from(*a) | i32::from(*b) << 8 | i32::from(*c) << 16;
+        let integers: Vec<i32> = match self.planes[..usize::from(self.bytes)] {
+            [a] => a.iter().map(|a| join(a, &0, &0)).collect(),
+            [a, b] => a.iter().zip(b).map(|(a, b)| join(a, b, &0)).collect(),
+            [a, b, c] => a.iter().zip(b).zip(c).map(|((a, b), c)| join(a, b, c)).collect(),
+            _ => return self.all().into_iter().map(|number| least + number as f64).collect(),
+        };
+        integers.iter().map(|number| least + f64::from(*number)).collect()
     }
 
     /// Calls `met` with each integer in `range`. Has fast paths for integers of up to five bytes, which covers most columns.

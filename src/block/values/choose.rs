@@ -79,7 +79,7 @@ impl DistinctValues {
     }
 
     /// Chooses a full, partial or no dictionary, whichever is estimated to be smallest. `each` is the size in bits of one directly stored
-    /// value. Numeric fields are aggregated twice as fast without a large dictionary, so there it has to save a quarter.
+    /// value. Numeric fields are aggregated faster without a large dictionary, so there it has to save a quarter.
     pub(super) fn choose(&self, each: u64, is_numeric_field: bool) -> DictionaryChoice {
         let (count, known) = (self.of.len() as u64, self.values.len() as u64);
         let times = |number: &u32| u64::from(self.values[*number as usize].1);

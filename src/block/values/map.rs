@@ -41,6 +41,19 @@ pub trait ValueMapper {
         None
     }
 
+    /// Like [`Self::number`], for a whole column.
+    #[inline]
+    fn numbers(&mut self, values: Vec<f64>) -> Option<Vec<Self::Output>> {
+        let (zero, mut are_numbers) = (self.number(0.0)?, true);
+        let mut results = vec![zero; values.len()];
+        for (out, value) in results.iter_mut().zip(values) {
+            let result = self.number(value);
+            are_numbers &= result.is_some();
+            *out = result.unwrap_or(zero);
+        }
+        are_numbers.then_some(results)
+    }
+
     /// If all but a few values have the same result, returns those few and that result. They are then searched for without decoding the
     /// others.
     fn exceptions(&self) -> Option<(&[String], Self::Output)> {
@@ -241,19 +254,20 @@ impl<'a> ColumnMapper<'a> {
             | VariableValues::PartialDictionary(_) => return false,
         };
         let is_exact = least.unsigned_abs().saturating_add(numbers.upper_bound()) <= EXACT_FLOAT_MAX;
-        let Some(zero) = mapper.number(0.0).filter(|_| is_exact && requested == numbers.len()) else { return false };
-        let (start, mut are_numbers, mut floats) = (out.len(), true, numbers.floats(least as f64));
+        if !is_exact || requested != numbers.len() || mapper.number(0.0).is_none() {
+            return false;
+        }
+        let mut floats = numbers.floats(least as f64);
         if unit > 1.0 {
             floats.iter_mut().for_each(|float| *float /= unit);
         }
-        out.resize(start + requested, zero);
-        for (out, float) in out[start..].iter_mut().zip(floats) {
-            let result = mapper.number(float);
-            are_numbers &= result.is_some();
-            *out = result.unwrap_or(zero);
+        let Some(mut results) = mapper.numbers(floats) else { return false };
+        if out.is_empty() {
+            *out = results
+        } else {
+            out.append(&mut results)
         }
-        out.truncate(if are_numbers { start + requested } else { start });
-        are_numbers
+        true
     }
 
     /// Maps each value as the number that `number` returns for its position, or else as text.

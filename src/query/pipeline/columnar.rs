@@ -358,6 +358,10 @@ impl LabelColumns<'_> {
             rows.truncate(kept);
             values.truncate(kept);
         }
+        if unwrap.filters.is_empty() && self.errors.is_empty() {
+            self.rows = rows;
+            return Ok(values);
+        }
         self.rows = rows.clone();
         self.retain(&unwrap.filters)?;
         self.defer_errors();
@@ -409,5 +413,9 @@ impl ValueMapper for UnwrapMapper<'_> {
     #[inline]
     fn number(&mut self, value: f64) -> Option<f64> {
         self.0.reads_numbers().then_some(value)
+    }
+
+    fn numbers(&mut self, values: Vec<f64>) -> Option<Vec<f64>> {
+        self.0.reads_numbers().then_some(values)
     }
 }
