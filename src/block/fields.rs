@@ -250,6 +250,19 @@ enum FieldValues<'a> {
     Decoded(Vec<PackedValue>),
 }
 
+/// Maps each value to its place in one string.
+#[derive(Default)]
+struct JoinedTexts(String);
+
+impl ValueMapper for JoinedTexts {
+    type Output = (usize, usize);
+
+    fn text(&mut self, value: &str) -> Self::Output {
+        self.0.push_str(value);
+        (self.0.len() - value.len(), self.0.len())
+    }
+}
+
 pub(super) fn malformed() -> BlockError {
     BlockError::Malformed { part: "fields" }
 }
@@ -381,7 +394,7 @@ impl FieldsReader {
     }
 
     /// Calls `each` with the index of a run, the name and value of the field for which `is_wanted` is true, and the number of the run's rows
-    /// that have them. Returns false without calling it if the block does not store these counts, or a row has several such fields.
+    /// that have them. Returns false without calling it if the field has too many values for that, or a row has several such fields.
     pub(super) fn value_counts(
         &self,
         runs: &[(u32, Range<u32>)],
@@ -394,30 +407,25 @@ impl FieldsReader {
             let mut found = (0..schema.names.len()).filter(|at| wanted[schema.names[*at] as usize]);
             let field = found.next();
             let varying = field.filter(|at| !schema.encodings[*at].is_constant());
-            if found.next().is_some() || varying.is_some_and(|at| !value_counts::is_counted(&schema.encodings[at])) {
+            if found.next().is_some() {
                 return Ok(false);
             }
             fields.push(field);
             counted.push(varying);
         }
-        let bytes = self.block.column(Column::ValueCounts)?;
-        // With one schema and a constant field, the counts are the lengths of the runs, which need no column.
-        if bytes.is_empty() && counted != [None] {
+        let Some(counts) = FieldValueCounts::find(&self.block, &self.values, runs, &self.schemas, &counted)? else {
             return Ok(false);
-        }
-        let counts = match counted.as_slice() {
-            [None] => FieldValueCounts::of_runs(runs),
-            _ => FieldValueCounts::read(&bytes, runs, &self.schemas, &counted).ok_or_else(malformed)?,
         };
-        let mut value = Vec::new();
+        let mut columns = ColumnMapper::new(&self.values);
         for (number, (schema, field)) in self.schemas.iter().zip(fields).enumerate() {
             let entries =
                 field.map(|at| schema.encodings[at].dictionary(&self.values, schema.rows)).transpose()?.flatten();
             let name = field.map(|at| &*self.names[schema.names[at] as usize]);
-            for code in 0..entries.as_ref().map_or(1, |(_, count)| *count) {
-                value.clear();
-                entries.iter().try_for_each(|(entries, _)| entries.write(code, &mut value))?;
-                let field = name.zip(Some(std::str::from_utf8(&value).map_err(|_| malformed())?));
+            let mut texts = JoinedTexts::default();
+            let places =
+                entries.map_or(Ok(vec![(0, 0)]), |(entries, count)| columns.map_all(&entries, count, &mut texts))?;
+            for (code, (start, end)) in places.into_iter().enumerate() {
+                let field = name.map(|name| (name, &texts.0[start..end]));
                 let rows = (0..runs.len()).filter_map(|run| Some((run, *counts.of(number, run).get(code)?)));
                 rows.filter(|(_, rows)| *rows > 0).for_each(|(run, rows)| each(run, field, rows));
             }

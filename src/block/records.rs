@@ -299,8 +299,8 @@ impl RecordReader {
         Ok(())
     }
 
-    /// Counts the rows of each run by the field for which `is_wanted` is true, from counts that the block stores. Returns false without
-    /// calling `each` if there are no such counts.
+    /// Counts the rows of each run by the field for which `is_wanted` is true, without decoding the rows' values. Returns false without
+    /// calling `each` if that is not possible.
     pub fn value_counts(&self, is_wanted: &dyn Fn(&str) -> bool, each: ValueCountSink<'_>) -> Result<bool, BlockError> {
         match self.metadata()? {
             MetadataColumns::Schemas(fields) => fields.value_counts(&self.runs, is_wanted, each),

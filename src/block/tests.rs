@@ -419,6 +419,24 @@ fn low_cardinality_fields_are_counted_without_per_row_columns() {
 }
 
 #[test]
+fn values_without_stored_counts_are_counted_by_their_dictionary_indexes() {
+    for (streams, has_gaps) in [(&["b", "c"][..], false), (&["b"], true)] {
+        let record = |at: i64| {
+            let route = (!has_gaps || at % 7 > 0).then(|| ("route".into(), format!("/v{}", at * at % 41).into()));
+            Record { timestamp: at, line: "x".into(), metadata: route.into_iter().collect() }
+        };
+        let stream =
+            |a: &&str| StreamRecords { labels: Labels::new([("a", *a)]), records: (0..3_001).map(record).collect() };
+        let (sorted, block) = seal(flat(&Vec::from_iter(streams.iter().map(stream)), 3));
+        let mut expected = BTreeMap::new();
+        for (row, (.., record)) in sorted.iter().enumerate() {
+            *expected.entry((row / 3_001, last_field(record, "route").map(str::to_owned))).or_default() += 1;
+        }
+        assert_eq!(value_counts(block, "route"), Some(expected));
+    }
+}
+
+#[test]
 fn few_distinct_strings_are_mapped_without_the_words_of_other_fields() {
     let record = |n: usize| {
         let fields =

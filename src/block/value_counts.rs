@@ -12,15 +12,19 @@
 
 use std::ops::Range;
 
+use super::BlockError;
 use super::column::{ColumnByteCursor, MIN_ROWS_PER_COUNT_BYTE, put};
-use super::fields::FieldSchema;
-use super::values::ValueEncoding;
+use super::fields::{FieldSchema, malformed};
+use super::frame::{BlockContainer, Column};
+use super::values::{ValueEncoding, ValuesReader};
 
 /// Row counts per value are stored only for fields whose number of distinct values is in this range.
 const COUNTED_DICTIONARY_SIZES: std::ops::RangeInclusive<usize> = 2..=16;
+/// Counts that are not stored are computed if there are this many rows for each.
+const ROWS_PER_COMPUTED_COUNT: usize = 128;
 
 /// Returns true if the column has counts for a field with this encoding.
-pub(super) fn is_counted(encoding: &ValueEncoding) -> bool {
+fn is_counted(encoding: &ValueEncoding) -> bool {
     encoding.dictionary_len().is_some_and(|len| COUNTED_DICTIONARY_SIZES.contains(&len))
 }
 
@@ -97,17 +101,39 @@ struct SchemaValueCounts {
 }
 
 impl FieldValueCounts {
-    /// Returns the counts of a block with one schema and no field to count by.
-    pub(super) fn of_runs(runs: &[(u32, Range<u32>)]) -> Self {
-        let counts = runs.iter().map(|(_, run)| run.end - run.start).collect();
-        Self(vec![SchemaValueCounts { ends: (1..=runs.len()).collect(), counts }])
+    /// Returns the stored counts, or else counts the dictionary indexes if that is cheap. See [`Self::read`] for `selected`.
+    pub(super) fn find(
+        block: &BlockContainer,
+        values: &ValuesReader,
+        runs: &[(u32, Range<u32>)],
+        schemas: &[FieldSchema],
+        selected: &[Option<usize>],
+    ) -> Result<Option<Self>, BlockError> {
+        let fields = schemas.iter().zip(selected).map(|(schema, at)| (schema.rows, at.map(|at| &schema.encodings[at])));
+        if fields.clone().all(|(_, field)| field.is_none_or(is_counted)) && selected != [None] {
+            let bytes = block.column(Column::ValueCounts)?;
+            if !bytes.is_empty() {
+                return Self::read(&bytes, runs, schemas, selected).map(Some).ok_or_else(malformed);
+            }
+        }
+        // With several of both, the rows of a run within a schema are not known.
+        if runs.len() > 1 && schemas.len() > 1 {
+            return Ok(None);
+        }
+        let sizes = fields.clone().filter_map(|(_, field)| Some(field?.dictionary_len()));
+        let rows_needed = sizes.sum::<Option<usize>>().map(|size| size * runs.len() * ROWS_PER_COMPUTED_COUNT);
+        if rows_needed.is_none_or(|rows| rows > block.header.rows as usize) {
+            return Ok(None);
+        }
+        let all = fields.map(|(rows, field)| SchemaValueCounts::compute(values, runs, rows, field));
+        Ok(all.collect::<Result<Option<_>, _>>()?.map(Self))
     }
 
     /// Decodes the row counts per stream and field value. `selected` holds, for each schema in `forms`, the field to count by, or `None` to
     /// count all its rows. There must be at least one schema.
     ///
     /// Returns `None` if the column does not match `runs` and `forms`, or a selected field has no counts.
-    pub(super) fn read(
+    fn read(
         bytes: &[u8],
         runs: &[(u32, Range<u32>)],
         forms: &[FieldSchema],
@@ -146,6 +172,32 @@ fn read_rows(reader: &mut ColumnByteCursor<'_>, rest: &mut [u32]) -> Option<Vec<
 }
 
 impl SchemaValueCounts {
+    /// Counts the `rows` rows of a schema, which is the block's only one unless there is only one run.
+    fn compute(
+        values: &ValuesReader,
+        runs: &[(u32, Range<u32>)],
+        rows: usize,
+        field: Option<&ValueEncoding>,
+    ) -> Result<Option<Self>, BlockError> {
+        let size = field.and_then(ValueEncoding::dictionary_len).unwrap_or(1);
+        let (codes, mut counts) = (field.map(|field| field.codes(values, rows)).transpose()?, Vec::new());
+        for ranks in runs.iter().map(|(_, run)| run.start as usize..rows.min(run.end as usize)) {
+            let Some(codes) = &codes else {
+                counts.push(ranks.len() as u32);
+                continue;
+            };
+            let Some(codes) = codes.bytes().filter(|_| size <= 256) else { return Ok(None) };
+            // With a table per lane, equal neighbours do not wait for each other.
+            let (mut tables, (groups, rest)) = ([[0; 256]; 4], codes[ranks].as_chunks::<4>());
+            let mut add =
+                |codes: &[u8]| tables.iter_mut().zip(codes).for_each(|(table, code)| table[usize::from(*code)] += 1);
+            groups.iter().for_each(|group| add(group));
+            add(rest);
+            counts.extend((0..size).map(|code| tables.iter().map(|table| table[code]).sum::<u32>()));
+        }
+        Ok(Some(Self { ends: (1..=runs.len()).map(|runs| runs * size).collect(), counts }))
+    }
+
     fn read(
         reader: &mut ColumnByteCursor<'_>,
         rows: &[u32],

@@ -199,7 +199,7 @@ impl<'a> ColumnMapper<'a> {
         Ok(())
     }
 
-    fn map_all<M: ValueMapper>(
+    pub(in super::super) fn map_all<M: ValueMapper>(
         &mut self,
         values: &VariableValues<'_>,
         count: usize,

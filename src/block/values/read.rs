@@ -83,7 +83,7 @@ impl DictionaryCodes<'_> {
     }
 
     /// Returns the dictionary indexes as a slice, if they are one byte each.
-    pub(super) fn bytes(&self) -> Option<&[u8]> {
+    pub(in super::super) fn bytes(&self) -> Option<&[u8]> {
         self.high.is_none().then_some(self.low)
     }
 
@@ -109,7 +109,11 @@ impl ValueEncoding {
     }
 
     /// Reads and validates the dictionary indexes of `count` dictionary-encoded values.
-    pub(super) fn codes<'a>(&self, stored: &'a ValuesReader, count: usize) -> Result<DictionaryCodes<'a>, BlockError> {
+    pub(in super::super) fn codes<'a>(
+        &self,
+        stored: &'a ValuesReader,
+        count: usize,
+    ) -> Result<DictionaryCodes<'a>, BlockError> {
         let Self::Dictionary { count: distinct, planes, indexes, .. } = self else { return Err(malformed()) };
         let bytes = stored.part(ValueColumnKind::Indexes, *indexes, usize::from(*planes) * count)?;
         let (low, high) = bytes.split_at(count);

@@ -256,7 +256,7 @@ impl WindowCounter {
         Ok(true)
     }
 
-    /// Counts whole streams of a block from its stored row counts per field value. This works if the query reads one field with few values,
+    /// Counts whole streams of a block from its row counts per field value. This works if the query reads one field with few values,
     /// and all rows fall in the same windows. Returns false without counting otherwise.
     fn count_by_value(&mut self, chunk: &OpenChunk<'_>, rows: &RowSelection) -> Result<bool, QueryError> {
         let (runs, streams) = (chunk.records.runs(), chunk.records.streams());
