@@ -34,6 +34,7 @@ async fn stats_measure_the_ranked_groups_and_say_what_they_leave_out() {
     world.store(1, API, &lines.map(String::from)).await;
     for (arguments, table, note) in [
         ("-healthz", "count|5|", ""),
+        ("absent --by route --step 10m", "time,route,count|", ""),
         ("absent --measure count,avg(ms)", "count,avg(ms)|0,|", ""),
         ("--by route --measure count,distinct(user)", "route,count,distinct(user)|/a.*,3,2|'=1+1,2,1|,1,0|", ""),
         (

@@ -45,6 +45,9 @@ pub struct StatsTable {
     pub truncated: bool,
     pub partial: bool,
     pub warnings: BTreeSet<String>,
+    /// A client knows this from its request.
+    #[serde(skip)]
+    pub has_step: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -58,7 +61,7 @@ pub struct StatsRow {
 
 impl StatsTable {
     pub fn titles(&self) -> impl Iterator<Item = &str> {
-        let time = self.rows.first().and_then(|row| row.time.as_ref()).map(|_| "time");
+        let time = self.has_step.then_some("time");
         time.into_iter().chain(self.by.iter().chain(&self.measures).map(String::as_str))
     }
 
@@ -146,7 +149,7 @@ impl StatsPlan {
             ranks: None,
             rows: BTreeMap::new(),
             bytes: 0,
-            table: StatsTable { by, measures: titles, ..StatsTable::default() },
+            table: StatsTable { by, measures: titles, has_step: step.is_some(), ..StatsTable::default() },
         };
         if plan.table.by.is_empty() {
             let all = Labels::new::<&str, &str>([]);

@@ -102,6 +102,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         QueryRequest { path: "/api/v1/search/stats", pairs: &pairs, text: Some(filter.parameter().1), tenant: None };
     let body = client.get(&request).await?.body;
     let stats: StatsTable = serde_json::from_slice(&body).context("unexpected response from the node")?;
+    let stats = StatsTable { has_step: args.step.is_some(), ..stats };
     let (screen, mut text) = (OutputTerminal::stdout(), Vec::new());
     match if args.json { Output::Json } else { args.output } {
         Output::Table => table(&stats).write(&mut text, screen.paint)?,
