@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
 
-use super::reader::{ShardQueryResult, ShardReadFailure, ShardReader, ShardReaderFactory};
+use super::reader::{ShardQueryResult, ShardReadFailure, ShardReaderFactory};
 use super::time_slices::{QueryHandle, WeakQueryHandle, track_buffer};
 use crate::peers::call::PeerCall;
 use crate::peers::links::{PeerLinks, RpcFault, RpcMethod, RpcResponder};
@@ -190,24 +190,21 @@ impl PeerReadServer {
             refuse(answer, &ShardReadFailure::NotNow("its node is serving too many reads for other nodes".to_owned()));
             return;
         };
-        let decoded = PeerReadRequest::decode(&body).and_then(|it| Ok((ShardRequest::decode(&it.request)?, it)));
-        let (of_shard, request) = match decoded {
-            Ok(both) => both,
+        let request = match PeerReadRequest::decode(&body) {
+            Ok(request) => request,
             Err(error) => return refuse(answer, &failed(error)),
         };
         let read = (from, request.ticket);
         let (leave, cancelled) = oneshot::channel();
         lock_unpoisoned(&self.reads).insert(read, leave);
-        let cost = self.query_handle(from, request.ticket, &of_shard.want);
-        let reader = self.readers.reader(cost).with_options(request.options.clone());
-        let reads = Arc::clone(&self.reads);
+        let server = self.clone();
         spawn_for_request(async move {
             let outcome = tokio::select! {
                 biased;
-                outcome = self::read(&reader, &request, Arc::new(of_shard)) => Some(outcome),
+                outcome = self::read(&server, from, &request) => Some(outcome),
                 _ = cancelled => None,
             };
-            lock_unpoisoned(&reads).remove(&read);
+            lock_unpoisoned(&server.reads).remove(&read);
             match outcome {
                 Some(Ok(bytes)) => answer.send(Ok(bytes)),
                 Some(Err(refusal)) => refuse(answer, &downgrade_error(refusal, request.shard)),
@@ -241,11 +238,10 @@ fn downgrade_error(refusal: ShardReadFailure, shard: ShardId) -> ShardReadFailur
     }
 }
 
-async fn read(
-    reader: &ShardReader,
-    asked: &PeerReadRequest,
-    request: Arc<ShardRequest>,
-) -> Result<Bytes, ShardReadFailure> {
+async fn read(server: &PeerReadServer, from: NodeId, asked: &PeerReadRequest) -> Result<Bytes, ShardReadFailure> {
+    let request = Arc::new(ShardRequest::decode(&asked.request).map_err(failed)?);
+    let cost = server.query_handle(from, asked.ticket, &request.want);
+    let reader = server.readers.reader(cost).with_options(asked.options.clone());
     let timeout = Duration::from_millis(asked.patience).min(limits::QUERY_DEADLINE_MAX);
     let reading = async {
         match asked.source {
