@@ -144,8 +144,10 @@ pub const INGEST_DEADLINE: Duration = Duration::from_secs(10);
 pub const BACKLOG_MAX: Duration = Duration::from_secs(3);
 /// How long new requests are refused after one exceeded `BACKLOG_MAX`.
 pub const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
-/// An uncompressed or Snappy body up to this size is processed inline, because handing it to a worker thread takes longer than the work.
+/// A Snappy body or a Kafka batch up to this size is processed inline, because handing it to a worker thread takes longer than the work.
 pub const SMALL_REQUEST_BYTES: usize = 4 * KIB;
+/// The same for a body that is not compressed, which holds about as many records.
+pub const SMALL_PLAIN_REQUEST_BYTES: usize = 16 * KIB;
 /// While a shard has a Raft entry in flight, its next entry is not proposed until this many bytes are queued, so that many small requests
 /// share one entry.
 pub const ENTRY_BYTES_MIN: usize = 16 * KIB;

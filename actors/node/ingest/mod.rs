@@ -62,16 +62,26 @@ impl IngestSubmission {
     /// Returns true if preparing the request inline is faster than handing it to a worker thread.
     pub fn is_small(&self) -> bool {
         // Only uncompressed and Snappy bodies are decoded inline: Snappy is fast and cannot expand as much as the other encodings.
-        let is_cheap = match &self.content {
-            SubmissionContent::Client { encoding, .. } => {
-                matches!(encoding, ContentEncoding::Identity | ContentEncoding::Snappy)
+        let bytes_max = match &self.content {
+            // Loki's protobuf is Snappy whatever the header says.
+            SubmissionContent::Client { encoding: ContentEncoding::Identity, kind, .. }
+                if *kind != RequestBodyFormat::LokiProtobuf =>
+            {
+                limits::SMALL_PLAIN_REQUEST_BYTES
             }
-            SubmissionContent::Kafka { batch, .. } => {
-                matches!(batch.header.compression, Compression::None | Compression::Snappy)
+            SubmissionContent::Client { encoding: ContentEncoding::Identity | ContentEncoding::Snappy, .. } => {
+                limits::SMALL_REQUEST_BYTES
             }
-            SubmissionContent::Restored { .. } => false,
+            SubmissionContent::Kafka { batch, .. }
+                if matches!(batch.header.compression, Compression::None | Compression::Snappy) =>
+            {
+                limits::SMALL_REQUEST_BYTES
+            }
+            SubmissionContent::Client { .. } | SubmissionContent::Kafka { .. } | SubmissionContent::Restored { .. } => {
+                return false;
+            }
         };
-        is_cheap && self.body.len() <= limits::SMALL_REQUEST_BYTES
+        self.body.len() <= bytes_max
     }
 }
 
