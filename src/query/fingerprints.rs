@@ -7,13 +7,14 @@ use xxhash_rust::xxh3::xxh3_128;
 /// This many slots are read before any is compared, so that their cache misses overlap.
 const READ_AHEAD: usize = 64;
 
-/// Little-endian and never zero, which marks a free slot.
+/// Little-endian and never `FREE`.
 pub(crate) type Fingerprint = [u8; 16];
-const FREE: Fingerprint = [0; 16];
+/// Not zero, because each untouched page of a new table would then fault twice: when it is read, and when it is written.
+const FREE: Fingerprint = [0xff; 16];
 
 #[inline]
 pub(crate) fn fingerprint(key: &[u8]) -> Fingerprint {
-    xxh3_128(key).max(1).to_le_bytes()
+    xxh3_128(key).min(u128::MAX - 1).to_le_bytes()
 }
 
 /// Returns the hash that places a fingerprint in a partition. Other bits choose its slot.

@@ -14,6 +14,7 @@ use crate::ast::LabelGrouping;
 const TERMINATOR: u8 = 0xff;
 /// A conservative estimate of the bytes that a [`SeriesIndex`] needs per series, excluding its key.
 const INDEX_BYTES: usize = 48;
+const USUAL_KEY_BYTES: usize = 64;
 const KEYS_READ_AHEAD: usize = 32;
 
 /// Appends a label to a series key, unless its value is empty. Labels must be appended in order of their names.
@@ -29,7 +30,7 @@ fn push_label(key: &mut Vec<u8>, name: &str, value: &str) {
 
 /// Returns the key of the series with these labels, which must be sorted by name.
 pub fn key_of<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<u8> {
-    let mut key = Vec::new();
+    let mut key = Vec::with_capacity(USUAL_KEY_BYTES);
     labels.for_each(|(name, value)| push_label(&mut key, name, value));
     key
 }

@@ -128,13 +128,14 @@ impl<'a> RecordLabels<'a> {
             origin: LabelOrigin::Stream,
         };
         let mut fields = Self {
-            fields: labels.iter().map(field).collect(),
+            fields: Vec::with_capacity(labels.len() + metadata.len()),
             labels,
             metadata,
             parsed_bytes: 0,
             stream_changed: false,
             used_names: Vec::new(),
         };
+        fields.fields.extend(labels.iter().map(field));
         for (name, value) in metadata {
             let name = visible_name(labels, name);
             fields.put(RecordLabel { name, value: Cow::Borrowed(*value), origin: LabelOrigin::Metadata });
