@@ -29,9 +29,12 @@ impl Drop for IngestRuntime {
 }
 
 impl ConnectionRuntimes {
-    /// Starts the ingest runtime with one thread per CPU core. The current runtime serves all other requests.
+    /// Starts the ingest runtime with one thread per two CPU cores. The current runtime serves all other requests. Most work on a request is
+    /// done elsewhere, and waking an idle thread costs more than reading a small push.
     pub fn start() -> io::Result<Self> {
-        let runtime = Builder::new_multi_thread().thread_name("clients").enable_all().build()?;
+        let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
+        let runtime =
+            Builder::new_multi_thread().worker_threads(threads).thread_name("clients").enable_all().build()?;
         Ok(Self { senders: Arc::new(IngestRuntime(Some(runtime))), others: Handle::current() })
     }
 
