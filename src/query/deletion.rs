@@ -146,18 +146,23 @@ impl Deletion {
         let affected: Vec<bool> = records.streams().iter().map(|stream| self.affects(stream)).collect();
         let runs = records.by_stream(candidates).filter(|(stream, _)| affected[*stream as usize]);
         let mut rows: RowSelection = runs.map(|(_, run)| run).collect();
+        let mut plan = ColumnarPlan::for_logs(&self.pipeline);
         if !rows.is_empty() {
-            let mut plan = ColumnarPlan::for_logs(&self.pipeline);
             plan.apply_leading_filters(&self.pipeline, (records, &mut NoFilters(records)), &mut rows)?;
         }
-        if !rows.is_empty() {
+        let (mut passing, mut undecided) = (rows, RowSelection::default());
+        if !passing.is_empty() && !self.pipeline.has_only_leading_filters() {
+            let mut columns = plan.run(&self.pipeline, records, &passing)?;
+            (passing, undecided) = (RowSelection::of_rows(columns.rows()), columns.deferred());
+        }
+        for rows in [&mut passing, &mut undecided].into_iter().filter(|rows| !rows.is_empty()) {
             let (times, offsets, range) = (records.timestamps()?, records.offsets()?, self.offsets(shard));
             rows.retain(|row| self.time.contains(&times[row]) && range.contains(offsets[row]));
         }
-        if rows.is_empty() || self.pipeline.has_only_leading_filters() {
-            return Ok(rows);
+        if undecided.is_empty() {
+            return Ok(passing);
         }
-        let decoded = records.read(&rows, ColumnProjection::ALL)?;
+        let decoded = records.read(&undecided, ColumnProjection::ALL)?;
         let mut passes = (0..decoded.len()).map(|row| {
             let (metadata, labels): (Vec<_>, _) = (decoded.metadata(row).collect(), decoded.stream(row));
             let record = PipelineInput {
@@ -168,8 +173,8 @@ impl Deletion {
             };
             self.pipeline.run(&record).is_some()
         });
-        rows.retain(|_| passes.next().unwrap_or(false));
-        Ok(rows)
+        undecided.retain(|_| passes.next().unwrap_or(false));
+        Ok(candidates.without(&candidates.without(&passing).without(&undecided)))
     }
 }
 
