@@ -29,7 +29,7 @@ async fn stats_measure_the_ranked_groups_and_say_what_they_leave_out() {
         r#"{"route":"/a.*","user":"ann","ms":20}"#,
         r#"route="=1+1" user=ann ms=100"#,
         r#"route="=1+1" ms=slow"#,
-        "healthz ms=NaN",
+        "healthz ms=NaN us=1998861234567891 ns=9007199254740993",
     ];
     world.store(1, API, &lines.map(String::from)).await;
     for (arguments, table, note) in [
@@ -53,6 +53,7 @@ async fn stats_measure_the_ranked_groups_and_say_what_they_leave_out() {
             "",
         ),
         ("user:ann --by user --step 36500d", "time,user,count|1970-01-01T00:00:00Z,ann,3|", ""),
+        ("--measure max(us),max(ns)", "max(us),max(ns)|1998861234567891,9007199254740992|", "max(ns) is rounded"),
         ("--measure median(ms)", "", "expected count, or distinct"),
         ("--by service --measure p50(ms)", "service_name,p50(ms)|api,25|", "leaves out"),
         ("{service_name=`api`}|decolorize --by user --limit 1", "user,count|ann,3|", "more groups"),

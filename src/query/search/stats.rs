@@ -212,6 +212,9 @@ impl StatsPlan {
         }
         for Series { labels, points } in series {
             let Some(rank) = self.ranks.as_ref().and_then(|ranks| ranks.get(&labels).copied()) else { continue };
+            if points.iter().any(|(_, value)| value.abs() >= (1_u64 << f64::MANTISSA_DIGITS) as f64) {
+                self.table.warnings.insert(format!("{} is rounded to about 16 digits", self.table.measures[measure]));
+            }
             for (point, value) in points {
                 self.row(point, rank, &labels)?.values[measure] = Some(value).filter(|value| value.is_finite());
             }
