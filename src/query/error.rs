@@ -199,7 +199,9 @@ pub enum QueryError {
     )]
     TooManyNumbers { max: usize },
     /// The query exceeds the per-query memory limit.
-    #[error("the query needs more than {max} bytes of memory; narrow its time range, selector or limit")]
+    #[error(
+        "the query needs more than {max} bytes of memory; narrow its time range, selector or limit, raise memory_bytes, or finish a pending upgrade"
+    )]
     Memory { max: usize },
     /// A shard's partial result exceeds the maximum message size between nodes.
     #[error("the result from {shard} is {bytes} bytes, over the limit of {max}; use a larger step or fewer series")]
