@@ -40,3 +40,4 @@ pub mod text;
 pub mod time;
 pub mod units;
 pub mod versioned;
+pub mod words;

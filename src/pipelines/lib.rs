@@ -105,6 +105,11 @@ impl Pipeline {
         self.stages.iter().map(ConditionalStage::kind)
     }
 
+    /// Returns a key of a stage that needs the cluster version `RECOVERY`, if there is one.
+    pub fn new_key(&self) -> Option<&'static str> {
+        self.stages.iter().find_map(|stage| stage.new_key)
+    }
+
     /// Runs the stages on the records of one part.
     pub fn apply(&self, streams: &[StreamRecords], bounds: &TimestampBounds) -> Result<PipelineOutput, OutputTooLarge> {
         self.run(streams, bounds, false)

@@ -287,3 +287,43 @@ fn a_kafka_header_stays_a_header_when_its_name_is_redacted() {
         assert!(message.headers.iter().all(|(name, _)| !name.contains(&b'@')), "{fields:?}");
     });
 }
+
+#[test]
+fn redaction_finds_keys_in_every_spelling_and_keeps_the_text_around_a_secret() {
+    let pipeline = pipeline("{kind='redact', builtin=['email', 'card'], fields=['password', '密码', 'пароль']}");
+    for (line, expected) in [
+        ("发送失败，收件人：zhang@example.com，订单88123", "发送失败，收件人：#，订单88123"),
+        ("已向123@qq.com发送，张三@例子.中国。ann@example.jp様", "已向#发送，#。#様"),
+        ("«иван1@почта.рф»", "«#»"),
+        ("登录失败，密码：a1，请重试", "登录失败，密码：#，请重试"),
+        (
+            r#"{"\u5bc6\u7801": "x","\u041F\u0430\u0440\u043e\u043b\u044c":"y"}"#,
+            r##"{"\u5bc6\u7801": "#","\u041F\u0430\u0440\u043e\u043b\u044c":"#"}"##,
+        ),
+        (
+            r#"\\\"password\\\":\\\"x y\\\" &quot;password&quot;:&quot;x y&quot;"#,
+            r##"\\\"password\\\":\\\"#\\\" &quot;password&quot;:&quot;#&quot;"##,
+        ),
+        (
+            "<a:Password Type='t'>x y</a:Password><password />b</c>",
+            "<a:Password Type='t'>#</a:Password><password />b</c>",
+        ),
+        ("<password><![CDATA[x<y]]></password>", "<password><![CDATA[#]]></password>"),
+        ("blk_-4111111111111111 dd.trace_id=4111111111111111", "blk_-4111111111111111 dd.trace_id=4111111111111111"),
+        ("card_id=4111111111111111 trace_id= 4111111111111111", "card_id=# trace_id= #"),
+    ] {
+        assert_eq!(redacted(&pipeline, line), expected);
+    }
+}
+
+#[test]
+fn redaction_keeps_the_service_the_level_ids_and_exempt_fields() {
+    let (stage, card) =
+        ("{kind='redact', builtin=['card'], fields=['password'], exempt=['order_no'], with='#'}", "4111111111111111");
+    let fields = [("level", "error"), ("word", "error"), ("spanId", card), ("order.no", card), ("n", card)];
+    let expected = format!(
+        r#"{{app="shop", service_name="shop"}} password: # password: # | level=error word=# spanId={card} order.no={card} n=# detected_level=error"#
+    );
+    assert_eq!(shown(&run(stage, &["password: shop password: error"], &fields)), [expected]);
+    assert_eq!([stage, ALL].map(|stages| pipeline(stages).new_key()), [Some("exempt"), None]);
+}

@@ -18,6 +18,9 @@ use crate::record::PipelineRecord;
 
 const REDACT: &str = "redact";
 
+/// The keys that nodes reject if they predate the cluster version `RECOVERY`.
+const NEW_KEYS: [&str; 2] = ["exempt", "format"];
+
 const KINDS: [StageKind; 6] = [
     StageKind::of::<logql::LogQlStage>("logql"),
     StageKind::of::<labels::LabelsStage>("labels"),
@@ -101,6 +104,7 @@ pub(crate) struct ConditionalStage {
     kind: &'static str,
     condition: Option<RecordQuery>,
     stage: Box<dyn Stage>,
+    pub(crate) new_key: Option<&'static str>,
 }
 
 impl ConditionalStage {
@@ -117,7 +121,8 @@ impl ConditionalStage {
             None if kind.needs_match => return Err(format!("a `{}` stage needs `match`", kind.name)),
             None => None,
         };
-        Ok(Self { kind: kind.name, condition, stage: (kind.build)(table)? })
+        let new_key = NEW_KEYS.into_iter().find(|key| table.contains_key(*key));
+        Ok(Self { kind: kind.name, condition, new_key, stage: (kind.build)(table)? })
     }
 
     pub(crate) fn kind(&self) -> &'static str {

@@ -69,7 +69,11 @@ async fn put(context: NodeContext, request: Request) -> Result<Response, Request
     let source = String::from_utf8(body.into()).map_err(|_| RequestError::bad_request("the body is not UTF-8"))?;
     let compiled =
         compile(&context.env, source.clone()).await.ok_or_else(|| unavailable("the worker thread failed"))?;
-    let kinds: Vec<_> = compiled.map_err(RequestError::bad_request)?.kinds().collect();
+    let compiled = compiled.map_err(RequestError::bad_request)?;
+    if let Some(key) = compiled.new_key() {
+        upgraded_cluster(&context, ClusterVersion::RECOVERY, &format!("stages with `{key}`")).await?;
+    }
+    let kinds: Vec<_> = compiled.kinds().collect();
     let detail = format!("apply the pipeline of tenant {tenant}: {}", kinds.join(", "));
     change(&context, tenant, Some(StoredPipeline { source, author, changed_at: context.now() }), detail).await
 }

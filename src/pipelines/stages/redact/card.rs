@@ -1,12 +1,23 @@
 //! Finds payment card numbers: 13 to 19 digits, optionally in groups, with an issuer's prefix and a valid Luhn check digit.
 //!
 //! The prefix keeps timestamps, which start with 1 or 20. Digits inside a hexadecimal id or after a decimal point are not a card number.
+//! Nor is a number that its name shows to be an id.
 
 use std::ops::{Range, RangeInclusive};
 
-const DIGITS: RangeInclusive<usize> = 13..=19;
+pub(super) const DIGITS: RangeInclusive<usize> = 13..=19;
 /// The length of the first group of a number that is written in groups.
 const FIRST_GROUP: usize = 4;
+
+/// The endings of the names of long decimal ids, without punctuation.
+const ID_NAMES: [&str; 6] = ["blk", "blockid", "traceid", "spanid", "parentid", "requestid"];
+const ID_NAME_BYTES_MAX: usize = 24;
+
+/// Returns true if `text` ends with the name of an id, as in `blk_-` and `"dd.trace_id": "`.
+pub(super) fn names_an_id(text: &[u8]) -> bool {
+    let letters = text.iter().rev().take(ID_NAME_BYTES_MAX).filter(|byte| !b" \"'\\=:_-.".contains(byte));
+    ID_NAMES.iter().any(|name| letters.clone().take(name.len()).map(u8::to_ascii_lowercase).eq(name.bytes().rev()))
+}
 
 pub(super) fn find(text: &[u8], spans: &mut Vec<Range<usize>>) {
     // Every number starts with at least `FIRST_GROUP` digits, so a step of that length cannot miss one.
@@ -18,11 +29,19 @@ pub(super) fn find(text: &[u8], spans: &mut Vec<Range<usize>>) {
             // The last digits of an escape, as in `%20` or `\u0020`, are not part of the number.
             let start = start + escaped_digits(&text[..start], probe - start);
             if probe - start >= FIRST_GROUP && starts_a_number(&text[..start]) {
-                spans.extend(end_of_card(text, start).map(|end| start..end));
+                // An id is not written in groups, and in `trace_id= 4111…` it is empty.
+                let is_id = |end: &usize| {
+                    *end == probe && names_an_id(&text[..start]) && !ends_with_empty_value(&text[..start])
+                };
+                spans.extend(end_of_card(text, start).filter(|end| !is_id(end)).map(|end| start..end));
             }
         }
         probe += FIRST_GROUP;
     }
+}
+
+fn ends_with_empty_value(text: &[u8]) -> bool {
+    matches!(text, [.., b'=' | b'"' | b'\'' | b'-' | b' ', b' '])
 }
 
 fn end_of_digits(text: &[u8], from: usize) -> usize {

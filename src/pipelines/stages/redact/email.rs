@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use millpond_base::words::{is_inside_word, is_word_byte};
+
 /// Endings of systemd units and of files, whose names may contain `@`.
 const NOT_DOMAINS: [&[u8]; 12] =
     [b"service", b"socket", b"slice", b"scope", b"timer", b"mount", b"png", b"jpg", b"svg", b"tgz", b"gz", b"js"];
@@ -20,13 +22,20 @@ pub(super) fn find(text: &[u8], spans: &mut Vec<Range<usize>>) {
     }
 }
 
-fn is_word(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || !byte.is_ascii()
+/// Returns true if one word ends and another begins at `at`, as where an address meets Chinese text.
+fn is_change_of_script(text: &[u8], at: usize) -> bool {
+    at > 0
+        && !text[at - 1..=at].is_ascii()
+        && is_word_byte(text, at - 1)
+        && is_word_byte(text, at)
+        && !is_inside_word(text, at)
 }
 
 fn start_of_name(text: &[u8], end: usize) -> usize {
     let is_in_name = |at: &usize| {
-        is_word(text[*at]) || b"._%+-".contains(&text[*at]) || text[*at] == b'\'' && *at > 0 && is_word(text[at - 1])
+        is_word_byte(text, *at) && !is_change_of_script(text, at + 1)
+            || b"._%+-".contains(&text[*at])
+            || text[*at] == b'\'' && *at > 0 && is_word_byte(text, at - 1)
     };
     let start = (0..end).rev().take(SIDE_BYTES_MAX).take_while(is_in_name).last().unwrap_or(end);
     // The letters of an escape, as in `\n` or `\u003c`, stay with their backslash, and those of a colour code with that.
@@ -50,12 +59,17 @@ fn start_of_name(text: &[u8], end: usize) -> usize {
 }
 
 fn domain_length(text: &[u8]) -> Option<usize> {
-    let length = text.iter().take(SIDE_BYTES_MAX).take_while(|byte| is_word(**byte) || b".-".contains(byte)).count();
+    let is_in_label = |at: &usize| is_word_byte(text, *at) && !is_change_of_script(text, *at);
+    // Before the first dot, a change of script cannot be the end.
+    let first =
+        (0..text.len()).take(SIDE_BYTES_MAX).take_while(|at| is_word_byte(text, *at) || text[*at] == b'-').count();
+    let length = first
+        + (first..text.len().min(SIDE_BYTES_MAX))
+            .take_while(|at| is_in_label(at) || b".-".contains(&text[*at]))
+            .count();
     // The top-level domain is the last label that starts with two letters.
-    let is_letter = |byte: &u8| is_word(*byte) && !byte.is_ascii_digit();
-    let dot = (1..length.saturating_sub(2))
-        .rev()
-        .find(|at| text[*at] == b'.' && text[at + 1..at + 3].iter().all(is_letter))?;
-    let top = text[dot + 1..length].iter().take_while(|byte| is_word(**byte)).count();
+    let is_letter = |at: usize| is_word_byte(text, at) && !text[at].is_ascii_digit();
+    let dot = (1..length.saturating_sub(2)).rev().find(|at| text[*at] == b'.' && (at + 1..at + 3).all(is_letter))?;
+    let top = (dot + 1..length).take_while(is_in_label).count();
     (!NOT_DOMAINS.contains(&&text[dot + 1..dot + 1 + top])).then_some(dot + 1 + top)
 }

@@ -9,9 +9,11 @@ use regex_automata::meta::Regex;
 
 use crate::stages::query::reason;
 
-/// The spellings of a quote: escaped as in JSON, by nginx, in a URL, and plain.
-const QUOTES: [&[u8]; 5] = [b"\\\"", b"\\x22", b"%22", b"\"", b"'"];
-const SEPARATORS: [&[u8]; 5] = [b"=>", b"=", b":", b"%3D", b"%3A"];
+/// The spellings of a quote: escaped twice or once as in JSON, in XML, by nginx, in a URL, and plain.
+const QUOTES: [&[u8]; 8] = [br#"\\\""#, br"\u0022", b"&quot;", b"\\\"", b"\\x22", b"%22", b"\"", b"'"];
+const SEPARATORS: [&[u8]; 8] = [b"=>", b"=", b":", b"%3D", b"%3A", "：".as_bytes(), "＝".as_bytes(), br"\uff1a"];
+/// These end a value in text without spaces.
+const CLAUSE_ENDS: [&str; 3] = ["，", "；", "。"];
 /// A shorter key must start a word, so that `pin` is not found in `spin`.
 const DISTINCT_KEY_BYTES: usize = 6;
 /// The longest continuation of a name after the key, and the longest run of other filler.
@@ -49,6 +51,17 @@ fn skip(text: &[u8], mut at: usize, tokens: &[&[u8]]) -> usize {
     at
 }
 
+/// Returns a regular expression for a word whose characters outside ASCII may be escaped as in JSON.
+fn spellings(word: &str) -> String {
+    let spelling = |character: char| {
+        let plain = regex_syntax::escape(character.encode_utf8(&mut [0; 4]));
+        let cases = character.to_lowercase().chain(character.to_uppercase()).filter(|_| !character.is_ascii());
+        let escaped: String = cases.map(|case| format!(r"|\\{{1,2}}u{:04x}", u32::from(case))).collect();
+        format!("(?:{plain}{escaped})")
+    };
+    word.chars().map(spelling).collect()
+}
+
 impl SecretKeys {
     pub(super) fn new(keys: &[String]) -> Result<Self, String> {
         if keys.iter().any(|key| !key.chars().any(char::is_alphanumeric)) {
@@ -56,8 +69,7 @@ impl SecretKeys {
         }
         let mut keys: Vec<_> = keys.iter().collect();
         keys.sort_by_key(|key| std::cmp::Reverse(key.len()));
-        let words =
-            |key: &String| key.split(['-', '_', '.']).map(regex_syntax::escape).collect::<Vec<_>>().join("[-_.]?");
+        let words = |key: &String| key.split(['-', '_', '.']).map(spellings).collect::<Vec<_>>().join("[-_.]?");
         let keys: Vec<_> = keys.into_iter().map(words).collect();
         line_regex(&format!("(?i:{})s?", keys.join("|"))).map(Self).map_err(reason)
     }
@@ -84,8 +96,12 @@ impl SecretKeys {
     pub(super) fn find(&self, text: &[u8], spans: &mut Vec<Range<usize>>) {
         let mut covered = 0;
         for key in self.words(text) {
+            // A value may end with the next key, as in `secret: {"secret": "x"}`.
             if let Some(value) =
-                (key.start >= covered).then(|| value_after(text, key)).flatten().filter(|value| !value.is_empty())
+                (key.end + run_length(&text[key.end..], |byte| is_in_name(byte) || b"\\\"':".contains(byte)) >= covered)
+                    .then(|| value_after(text, key))
+                    .flatten()
+                    .filter(|value| !value.is_empty() && value.start >= covered)
             {
                 covered = value.end;
                 spans.push(value);
@@ -99,6 +115,8 @@ impl SecretKeys {
 enum BareValue {
     /// At a space, or before the next `&key=`.
     Word,
+    /// Like `Word`, or at the end of a clause in a script without spaces.
+    Clause,
     /// At the end of the line, as in a header.
     Line,
     /// A JSON number or constant.
@@ -107,14 +125,34 @@ enum BareValue {
     Encoded,
 }
 
+/// Returns the text of the XML element with this name, which may have a namespace and attributes.
+fn element_content(text: &[u8], name: Range<usize>) -> Option<Range<usize>> {
+    let prefix = text[..name.start]
+        .iter()
+        .rev()
+        .take(FILLER_BYTES_MAX)
+        .take_while(|byte| is_in_name(byte) || **byte == b':' || !byte.is_ascii());
+    let is_tag = text[..name.start - prefix.count()].ends_with(b"<");
+    text.get(name.end).filter(|next| is_tag && (**next == b'>' || next.is_ascii_whitespace()))?;
+    let start = name.end + memchr::memchr2(b'<', b'>', &text[name.end..])? + 1;
+    if text[start - 1] == b'<' || text[start - 2] == b'/' {
+        return None;
+    }
+    let end = start + memchr::memchr(b'<', &text[start..])?;
+    if let Some(data) = text[end..].strip_prefix(b"<![CDATA[") {
+        let start = text.len() - data.len();
+        return Some(start..start + memchr::memmem::find(data, b"]]>").unwrap_or(data.len()));
+    }
+    prefix_length(&text[end..], &[b"</", br"<\/"]).map(|_| start..end)
+}
+
 fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
     let name_start =
         key.start - text[..key.start].iter().rev().take(FILLER_BYTES_MAX).take_while(|byte| is_in_name(byte)).count();
     let name_end = key.end + run_length(&text[key.end..], is_in_name);
     let (before, name) = (text[..name_start].last(), text[name_start..name_end].to_ascii_lowercase());
-    if before == Some(&b'<') && text.get(name_end) == Some(&b'>') {
-        let end = name_end + memchr::memchr(b'<', &text[name_end..])?;
-        return text[end..].starts_with(b"</").then_some(name_end + 1..end);
+    if let Some(content) = element_content(text, name_start..name_end) {
+        return Some(content);
     }
     let closed = skip(text, skip(text, name_end, &QUOTES), &[b"]", b"%5D"]);
     let spaced = skip(text, closed, &[b" "]);
@@ -143,6 +181,7 @@ fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
         [b'%', ..] => BareValue::Encoded,
         b":" if is_quoted => BareValue::Json,
         _ if name.ends_with(b"authorization") || name.ends_with(b"cookie") => BareValue::Line,
+        _ if !name.is_ascii() || !separator.is_ascii() => BareValue::Clause,
         _ => BareValue::Word,
     };
     Some(start..end_of_bare(text, start, kind))
@@ -191,6 +230,9 @@ fn end_of_bare(text: &[u8], mut at: usize, kind: BareValue) -> usize {
             [b'\\', _, ..] if kind == BareValue::Line => 2,
             _ if kind == BareValue::Line => 1,
             [b' ' | b'\t', ..] | [b'\\', b't', ..] => return at,
+            rest if kind == BareValue::Clause && CLAUSE_ENDS.iter().any(|end| rest.starts_with(end.as_bytes())) => {
+                return at;
+            }
             [b'&' | b';' | b',', rest @ ..] if starts_a_pair(rest) => return at,
             [b',' | b'}' | b']' | b'\\', ..] if kind == BareValue::Json => return at,
             [b'%', b'2', b'6', ..] if kind == BareValue::Encoded => return at,

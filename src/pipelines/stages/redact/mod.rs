@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use memchr::memmem;
-use millpond_base::label::Labels;
+use millpond_base::label::{Labels, SERVICE_LABEL, label_name};
+use millpond_base::level::{LEVEL_FIELD, LogSeverity};
 use millpond_base::limits::{
     LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, REDACTION_PATTERNS_MAX, REDACTION_SEARCHED_SECRETS_MAX,
     REDACTION_TEXT_BYTES_MAX,
@@ -26,6 +27,8 @@ use crate::record::PipelineRecord;
 
 /// Shorter secrets are replaced in fields only as a whole value, because they would match by chance.
 const SEARCHED_SECRET_BYTES_MIN: usize = 4;
+/// For the service and the level, which equal a secret of the line only by chance. Access rules and alerts select records by them.
+static NOTHING_KNOWN: BTreeSet<&[u8]> = BTreeSet::new();
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -41,6 +44,7 @@ pub(super) struct Settings {
     builtin: Vec<Builtin>,
     patterns: Vec<String>,
     fields: Vec<String>,
+    exempt: Vec<String>,
     with: Option<String>,
 }
 
@@ -50,17 +54,19 @@ pub(super) struct RedactStage {
     tokens: bool,
     patterns: Vec<SecretPattern>,
     keys: Option<SecretKeys>,
+    /// The fields and labels that are left as they are.
+    exempt: Vec<String>,
     with: SharedText,
 }
 
 impl Stage for RedactStage {
     type Settings = Settings;
 
-    fn new(Settings { builtin, patterns, fields, with }: Settings) -> Result<Self, String> {
+    fn new(Settings { builtin, patterns, fields, exempt, with }: Settings) -> Result<Self, String> {
         if builtin.is_empty() && patterns.is_empty() && fields.is_empty() {
             return Err("a `redact` stage needs `builtin`, `patterns` or `fields`".to_owned());
         }
-        if patterns.len().max(fields.len()) > REDACTION_PATTERNS_MAX {
+        if patterns.len().max(fields.len()).max(exempt.len()) > REDACTION_PATTERNS_MAX {
             return Err(format!("a stage may have at most {REDACTION_PATTERNS_MAX} patterns and as many fields"));
         }
         let with = with.unwrap_or_else(|| "[REDACTED]".to_owned());
@@ -75,7 +81,7 @@ impl Stage for RedactStage {
         let patterns =
             patterns.iter().map(|pattern| SecretPattern::new(pattern)).chain(of_tokens).collect::<Result<_, _>>()?;
         let keys = (!fields.is_empty()).then(|| SecretKeys::new(&fields)).transpose()?;
-        Ok(Self { cards, emails, tokens, patterns, keys, with: with.into() })
+        Ok(Self { cards, emails, tokens, patterns, keys, exempt, with: with.into() })
     }
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
@@ -152,12 +158,29 @@ impl RedactStage {
     }
 
     fn redact_value(&self, name: &[u8], value: &[u8], known: &BTreeSet<&[u8]>) -> Option<String> {
+        let is_named = |exempt: &String| {
+            exempt.as_bytes() == name || name.is_ascii() && label_name(&String::from_utf8_lossy(name)) == **exempt
+        };
+        if self.exempt.iter().any(is_named) {
+            return None;
+        }
+        let is_level = || {
+            [b"level", LEVEL_FIELD.as_bytes()].contains(&name)
+                && (value == b"unknown" || LogSeverity::of_word(value).is_some())
+        };
+        let known = if !known.is_empty() && is_level() { &NOTHING_KNOWN } else { known };
         if self.is_secret_name(name) || known.contains(value) {
             return Some(self.with.as_str().to_owned());
         }
         let mut spans = Vec::new();
         self.find_patterns(value, &mut spans);
-        self.find_builtins(value, &mut spans);
+        if !(self.cards
+            && value.len() >= *card::DIGITS.start()
+            && value.iter().all(u8::is_ascii_digit)
+            && card::names_an_id(name))
+        {
+            self.find_builtins(value, &mut spans);
+        }
         let searched = known.iter().take(REDACTION_SEARCHED_SECRETS_MAX);
         for secret in searched.filter(|secret| (SEARCHED_SECRET_BYTES_MIN..value.len()).contains(&secret.len())) {
             spans.extend(memmem::find_iter(value, secret).map(|at| at..at + secret.len()));
@@ -166,8 +189,11 @@ impl RedactStage {
     }
 
     fn redact_labels(&self, labels: &Labels, known: &BTreeSet<&[u8]>) -> Option<Labels> {
-        let redacted: Vec<_> =
-            labels.iter().map(|(name, value)| self.redact_value(name.as_bytes(), value.as_bytes(), known)).collect();
+        let known_in = |value| if labels.get(SERVICE_LABEL) == Some(value) { &NOTHING_KNOWN } else { known };
+        let redacted: Vec<_> = labels
+            .iter()
+            .map(|(name, value)| self.redact_value(name.as_bytes(), value.as_bytes(), known_in(value)))
+            .collect();
         redacted.iter().any(Option::is_some).then(|| {
             let value = |old: &str, new: Option<String>| {
                 new.map_or_else(|| old.to_owned(), |new| truncated(new, LABEL_VALUE_BYTES_MAX))
