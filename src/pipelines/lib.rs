@@ -83,6 +83,14 @@ pub struct OutputTooLarge;
 /// The kept records by stream, each stream in its original order.
 pub type PipelineOutput = (Vec<StreamRecords>, PipelineCounts);
 
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RunOptions {
+    /// Whether the sender or the protocol splits a JSON document into its message and fields.
+    pub may_be_split: bool,
+    /// Leaves out the new fields whose values are in the line, for a part that is too large with them.
+    pub sheds: bool,
+}
+
 /// A compiled pipeline.
 pub struct Pipeline {
     stages: Vec<ConditionalStage>,
@@ -112,16 +120,7 @@ impl Pipeline {
 
     /// Runs the stages on the records of one part.
     pub fn apply(&self, streams: &[StreamRecords], bounds: &TimestampBounds) -> Result<PipelineOutput, OutputTooLarge> {
-        self.run(streams, bounds, false)
-    }
-
-    /// Like [`Self::apply`], but leaves out the new fields whose values are in the line, for a part that is too large with them.
-    pub fn apply_without_copies(
-        &self,
-        streams: &[StreamRecords],
-        bounds: &TimestampBounds,
-    ) -> Result<PipelineOutput, OutputTooLarge> {
-        self.run(streams, bounds, true)
+        self.run(streams, bounds, RunOptions::default())
     }
 
     /// Runs only the `redact` stages, for Kafka messages, which consumers must otherwise get back unchanged. The labels stay, because they
@@ -143,7 +142,7 @@ impl Pipeline {
                     record.record.metadata.extract_if(.., |(name, _)| describes_encoding(name)).collect();
                 let mut copy = last_match.map(|_| PipelineRecord::new(labels, sent));
                 for (index, (stage, (context, copy_context))) in self.stages.iter().zip(&mut contexts).enumerate() {
-                    if stage.is_redaction() && copy.as_ref().is_none_or(|copy| stage.matches(copy, copy_context)) {
+                    if stage.is_redaction() && copy.as_mut().is_none_or(|copy| stage.matches(copy, copy_context)) {
                         stage.apply_unconditionally(&mut record, context);
                     }
                     if let Some(copy) = copy.as_mut().filter(|_| Some(index) < last_match) {
@@ -166,18 +165,19 @@ impl Pipeline {
         self.stages.iter().any(ConditionalStage::is_redaction)
     }
 
-    fn run(
+    /// Like [`Self::apply`], with options.
+    pub fn run(
         &self,
         streams: &[StreamRecords],
         bounds: &TimestampBounds,
-        sheds: bool,
+        RunOptions { may_be_split, sheds }: RunOptions,
     ) -> Result<PipelineOutput, OutputTooLarge> {
         let mut contexts: Vec<_> = self.stages.iter().map(|_| StageContext::new(bounds)).collect();
         let (mut output, mut counts) = (OutputStreams::default(), PipelineCounts::default());
         for StreamRecords { labels, records } in streams {
             for sent in records {
                 counts.processed += 1;
-                let mut record = PipelineRecord::new(labels, sent);
+                let mut record = PipelineRecord { may_be_split, ..PipelineRecord::new(labels, sent) };
                 let mut failure = None;
                 let is_dropped = self.stages.iter().zip(&mut contexts).zip(1..).any(|((stage, context), number)| {
                     let verdict = stage.apply(&mut record, context);

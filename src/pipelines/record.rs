@@ -13,6 +13,7 @@ pub(crate) struct PipelineRecord {
     pub(crate) record: Record,
     /// Set by a stage that could not do its work, to the reason. The record is still stored.
     pub(crate) failure: Option<&'static str>,
+    pub(crate) may_be_split: bool,
     pub(crate) is_redacted: bool,
     /// Set by a stage after which two fields may have the same name.
     pub(crate) has_new_names: bool,
@@ -20,7 +21,14 @@ pub(crate) struct PipelineRecord {
 
 impl PipelineRecord {
     pub(crate) fn new(labels: &Labels, record: &Record) -> Self {
-        Self { labels: labels.clone(), record: record.clone(), failure: None, is_redacted: false, has_new_names: false }
+        Self {
+            labels: labels.clone(),
+            record: record.clone(),
+            failure: None,
+            may_be_split: false,
+            is_redacted: false,
+            has_new_names: false,
+        }
     }
 
     /// Returns the index of a field, given its stored name or its name in LogQL.

@@ -5,7 +5,7 @@ use millpond_base::label::Labels;
 use millpond_base::limits;
 use millpond_base::record::{Record, StreamRecords};
 use millpond_decode::protocol::TimestampBounds;
-use millpond_pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput};
+use millpond_pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput, RunOptions};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
@@ -76,7 +76,7 @@ fn a_parser_adds_fields_and_keeps_the_names_of_those_that_were_sent() {
     let expected =
         [format!("{labels} {} | http.method=GET a_b=1 path=/", lines[1]), format!("{labels} plain | http.method=GET")];
     assert_eq!(shown(&output), expected);
-    assert_eq!(output.1, PipelineCounts { processed: 3, dropped: 1, ..PipelineCounts::default() });
+    assert!(matches!(output.1, PipelineCounts { processed: 3, dropped: 1, failed: 1, .. }), "{:?}", output.1);
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn output_is_bounded_and_can_be_reduced_by_the_copies_of_the_line() {
     let line = "x".repeat(1_000);
     let input = stream(&[line.as_str(); 450], &[("sent", "x")]);
     assert_eq!(pipeline.apply(&input, &BOUNDS), Err(OutputTooLarge));
-    let output = pipeline.apply_without_copies(&input, &BOUNDS).unwrap();
+    let output = pipeline.run(&input, &BOUNDS, RunOptions { sheds: true, ..RunOptions::default() }).unwrap();
     assert!(shown(&output)[0].ends_with("| sent=x e=e") && output.1.shed == 450);
 }
 
@@ -326,4 +326,54 @@ fn redaction_keeps_the_service_the_level_ids_and_exempt_fields() {
     );
     assert_eq!(shown(&run(stage, &["password: shop password: error"], &fields)), [expected]);
     assert_eq!([stage, ALL].map(|stages| pipeline(stages).new_key()), [Some("exempt"), None]);
+}
+
+fn run_split(stages: &str, line: &str, fields: &[(&str, &str)]) -> PipelineOutput {
+    pipeline(stages).run(&stream(&[line], fields), &BOUNDS, RunOptions { may_be_split: true, sheds: false }).unwrap()
+}
+
+fn only_line((streams, _): &PipelineOutput) -> Option<&str> {
+    streams.first().map(|stream| stream.records[0].line.as_str())
+}
+
+#[test]
+fn json_gives_the_same_result_for_a_raw_and_a_split_record() {
+    let raw = r#"{"msg":"paid","status":200,"req":{"user":"ann"},"tags":["a","b"]}"#;
+    let fields = [("status", "200"), ("req.user", "ann"), ("tags", r#"["a","b"]"#)];
+    for (query, expected) in [
+        (r#"| json | __error__="" | line_format "{{.msg}}""#, Some("paid")),
+        (r#"| json | msg="paid" | line_format "{{.req_user}} {{.status}}""#, Some("ann 200")),
+        (r#"| json u="req.user", t="tags[1]", msg | u="ann" | line_format "{{.t}} {{.msg}}""#, Some("b paid")),
+        (r#"| json u="req.user" | u="bob""#, None),
+        (r#"| json | absent="x""#, None),
+        (r#"| app="other" | json"#, None),
+    ] {
+        let stage = format!("{{kind='logql', query='{query}'}}");
+        assert_eq!(
+            [only_line(&run(&stage, &[raw], &[])), only_line(&run_split(&stage, "paid", &fields))],
+            [expected; 2],
+            "{query}"
+        );
+    }
+    let format = r#"{kind='logql', query='| json | line_format "is {{.status}}"'}"#;
+    assert!(shown(&run_split(format, "paid", &fields[..1]))[0].ends_with("is 200 | status=200 message=paid"));
+    assert!(shown(&run_split(format, "panic", &[("pid", "7")]))[0].ends_with("panic | pid=7"));
+}
+
+#[test]
+fn a_condition_that_cannot_be_evaluated_keeps_the_record_and_runs_a_redaction() {
+    for (stage, expected) in [
+        (r#"{kind='drop', match='| json | level != "error"'}"#, "n=x 1"),
+        ("{kind='drop', match='| logfmt | n < 400'}", "n=x 1"),
+        (r#"{kind='logql', query='| json | level = "error"'}"#, "n=x 1"),
+        (r#"{kind='redact', match='| json | kind = "pay"', patterns=['1'], with='#'}"#, "n=x #"),
+    ] {
+        for output in [run(stage, &["n=x 1"], &[]), run_split(stage, "n=x 1", &[])] {
+            assert_eq!((only_line(&output), output.1.failed), (Some(expected), 1), "{stage}");
+        }
+    }
+    assert_eq!(run(r#"{kind='logql', query='| json | __error__=""'}"#, &["plain"], &[]).1.dropped, 1);
+    let output =
+        run(r#"{kind='logql', query='| json | level = "error" | drop secret'}"#, &["plain"], &[("secret", "x")]);
+    assert!(shown(&output)[0].ends_with("plain |"), "{:?}", shown(&output));
 }

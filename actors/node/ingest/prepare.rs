@@ -28,7 +28,7 @@ use millpond_core::deletion::newest_timestamp;
 use millpond_core::id::{IdempotencyKey, ShardId};
 use millpond_core::label::Labels;
 use millpond_core::limits::{ENTRY_BYTES_MAX, RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, STREAM_TTL};
-use millpond_core::pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput};
+use millpond_core::pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput, RunOptions};
 use millpond_core::protocol::kafka::TOPIC_LABEL;
 use millpond_core::protocol::{
     BulkItem, DECODING_VERSION, DecodedRequest, ProtocolError, RecordRejections, RecordWithDedupKey, RequestBodyFormat,
@@ -89,6 +89,19 @@ pub struct SplitIngestRequest {
 
 type PipelineRun = fn(&Pipeline, &[StreamRecords], &TimestampBounds) -> Result<PipelineOutput, OutputTooLarge>;
 
+/// Loki's clients send lines as they are. `send` and the agent use their protocol, but are lenient.
+fn runs_of(kind: RequestBodyFormat, is_lenient: bool) -> &'static [PipelineRun] {
+    let is_raw = !is_lenient && matches!(kind, RequestBodyFormat::LokiProtobuf | RequestBodyFormat::LokiJson);
+    if is_raw { pipeline_runs::<false>() } else { pipeline_runs::<true>() }
+}
+
+fn pipeline_runs<const MAY_BE_SPLIT: bool>() -> &'static [PipelineRun] {
+    &[
+        |pipeline, part, bounds| pipeline.run(part, bounds, RunOptions { may_be_split: MAY_BE_SPLIT, sheds: false }),
+        |pipeline, part, bounds| pipeline.run(part, bounds, RunOptions { may_be_split: MAY_BE_SPLIT, sheds: true }),
+    ]
+}
+
 /// The parts that one idempotency key has for one initial shard.
 #[derive(Debug)]
 struct FamilyParts {
@@ -105,7 +118,6 @@ impl SplitIngestRequest {
         rules: &ShardSplitOptions,
         groups: Vec<FamilyParts>,
     ) -> Self {
-        let pipeline_runs: &[PipelineRun] = &[Pipeline::apply, Pipeline::apply_without_copies];
         Self {
             request,
             tenant,
@@ -113,7 +125,7 @@ impl SplitIngestRequest {
             groups,
             historic_before: None,
             pipeline: None,
-            pipeline_runs,
+            pipeline_runs: pipeline_runs::<false>(),
             sequence: None,
         }
     }
@@ -276,11 +288,8 @@ pub fn prepare(
     }
     let mut pipeline = pipeline.map(|pipeline| (pipeline, *acceptance));
     if let Some((early, _)) = pipeline.take_if(|_| millpond_core::mutant!(PipelineBeforeRouting)) {
-        streams = streams
-            .chunks(1)
-            .flat_map(|stream| early.apply(stream, acceptance))
-            .flat_map(|(output, _)| output)
-            .collect();
+        let outputs = streams.chunks(1).flat_map(|stream| early.apply(stream, acceptance));
+        streams = outputs.flat_map(|(output, _)| output).collect();
     }
     if !reservation.grow(((accepted + items.len()) * RECORD_OVERHEAD_BYTES) as u64) {
         return Err(ProtocolError::OutOfMemory);
@@ -321,7 +330,9 @@ pub fn prepare(
     };
     let idle_after = nanos(STREAM_TTL);
     let historic_before = is_import.then(|| acceptance.now.saturating_sub(idle_after));
-    Ok(SplitIngestRequest { historic_before, pipeline, ..SplitIngestRequest::new(request, tenant, rules, groups) })
+    let (pipeline_runs, split) =
+        (runs_of(kind, preset.lenient), SplitIngestRequest::new(request, tenant, rules, groups));
+    Ok(SplitIngestRequest { historic_before, pipeline, pipeline_runs, ..split })
 }
 
 /// Adds a part for each record that has its own idempotency key, and returns the outcomes that map those parts to their bulk items.

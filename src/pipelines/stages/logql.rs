@@ -9,7 +9,7 @@ use millpond_query::pipeline::{
 use serde::Deserialize;
 
 use super::labels::is_valid_label;
-use super::query::RecordQuery;
+use super::query::{Passes, RecordQuery, UNKNOWN};
 use super::{Stage, StageContext, Verdict};
 use crate::record::PipelineRecord;
 
@@ -33,7 +33,7 @@ impl Stage for LogQlStage {
     }
 
     fn apply(&self, record: &mut PipelineRecord, _: &mut StageContext<'_>) -> Verdict {
-        let read = |processed: &ProcessedRecord<'_>| {
+        let read = |processed: &ProcessedRecord<'_>, passes| {
             let (metadata, is_complete) = fields(record, &processed.fields);
             let error = processed.fields.error();
             // After an error, a template would write a line without the values that it expected, and the text would be lost.
@@ -41,11 +41,9 @@ impl Stage for LogQlStage {
                 error.is_some() || std::ptr::eq(processed.line.as_bytes(), record.record.line.as_bytes());
             let line = if is_unchanged { record.record.line.clone() } else { SharedText::from(&*processed.line) };
             let failure = match error {
-                // Other protocols than Loki's have already split a JSON document into its message and fields.
-                Some(error) if error == PipelineErrorKind::Json.as_str() => (record.record.metadata.len() <= 1
-                    || record.record.line.as_bytes().starts_with(b"{"))
-                .then_some("the line is not a JSON object"),
+                Some(error) if error == PipelineErrorKind::Json.as_str() => Some("the line is not a JSON object"),
                 Some(_) => Some("a parser, comparison or template set __error__"),
+                None if passes == Passes::Unknown => Some(UNKNOWN),
                 None => (!is_complete).then_some("the extracted fields do not all fit in a record"),
             };
             let output = Record { timestamp: record.record.timestamp, line, metadata };

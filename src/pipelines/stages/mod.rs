@@ -6,6 +6,7 @@ mod logql;
 mod query;
 mod redact;
 mod sample;
+mod split;
 mod time;
 
 use millpond_base::label::Labels;
@@ -13,7 +14,7 @@ use millpond_decode::protocol::TimestampBounds;
 use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
-use self::query::RecordQuery;
+use self::query::{Passes, RecordQuery, UNKNOWN};
 use crate::record::PipelineRecord;
 
 const REDACT: &str = "redact";
@@ -137,10 +138,20 @@ impl ConditionalStage {
         self.condition.is_some()
     }
 
-    pub(crate) fn matches(&self, record: &PipelineRecord, context: &mut StageContext<'_>) -> bool {
-        self.condition.as_ref().is_none_or(|query| {
-            *context.selected.get(&record.labels, || query.selects(&record.labels)) && query.passes(record)
-        })
+    /// If the condition cannot be evaluated, only a redaction runs.
+    pub(crate) fn matches(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> bool {
+        let Some(query) = &self.condition else { return true };
+        if !context.selected.get(&record.labels, || query.selects(&record.labels)) {
+            return false;
+        }
+        let mut passes = query.passes(record);
+        // A line with fields may still be plain text, so a redaction also runs if it matches as that.
+        if passes == Passes::No && self.is_redaction() && std::mem::take(&mut record.may_be_split) {
+            passes = if query.passes(record) == Passes::Yes { Passes::Yes } else { passes };
+            record.may_be_split = true;
+        }
+        record.failure = (passes == Passes::Unknown).then_some(UNKNOWN);
+        passes == Passes::Yes || passes == Passes::Unknown && self.is_redaction()
     }
 
     pub(crate) fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {

@@ -221,9 +221,25 @@ impl LogPipeline {
     /// Runs the pipeline on a record that has passed [`ColumnarPlan::apply_leading_filters`]. Returns `None` if a stage drops it.
     pub fn run<'a>(&'a self, record: &PipelineInput<'a>) -> Option<ProcessedRecord<'a>> {
         let mut processed = ProcessedRecord::new(record);
-        let passes = self.stored_filters.iter().all(|condition| condition.matches(&mut processed.fields))
-            && self.steps.iter().all(|step| step.run(record.timestamp, &mut processed));
-        passes.then_some(processed)
+        self.process(record.timestamp, &mut processed).then_some(processed)
+    }
+
+    /// Like [`Self::run`], but leaves a dropped record as the filter saw it. Returns true if the record passes.
+    #[inline]
+    pub fn process<'a>(&'a self, timestamp: i64, record: &mut ProcessedRecord<'a>) -> bool {
+        self.stored_filters.iter().all(|condition| condition.matches(&mut record.fields))
+            && self.steps.iter().all(|step| step.run(timestamp, record))
+    }
+
+    /// Returns the names that the label filters read, and how many of them come before the first parser or formatter.
+    pub fn filtered_names(&self) -> (Vec<String>, usize) {
+        let mut names = self.names.clone();
+        for step in &self.steps {
+            if let CompiledStage::Labels(filter) = step {
+                filter.add_names(&mut names);
+            }
+        }
+        (names, self.names.len())
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
 use anyhow::Result;
-use millpond_core::pipelines::{Pipeline, PipelineCounts};
+use millpond_core::pipelines::{Pipeline, PipelineCounts, RunOptions};
 use millpond_core::record::StreamRecords;
 use millpond_core::time::to_rfc3339;
 use serde::Serialize;
@@ -63,6 +63,7 @@ struct Summary {
 
 pub(super) struct ChangeReport<W> {
     pipeline: Pipeline,
+    pub(super) options: RunOptions,
     out: W,
     style: TextStyle,
     is_json: bool,
@@ -74,7 +75,16 @@ pub(super) struct ChangeReport<W> {
 impl<W: Write> ChangeReport<W> {
     pub(super) fn new(pipeline: Pipeline, out: W, is_json: bool, hides_unchanged: bool) -> Self {
         let style = TextStyle::stdout();
-        Self { pipeline, out, style, is_json, hides_unchanged, shown: 0, summary: Summary::default() }
+        Self {
+            pipeline,
+            options: RunOptions::default(),
+            out,
+            style,
+            is_json,
+            hides_unchanged,
+            shown: 0,
+            summary: Summary::default(),
+        }
     }
 
     pub(super) fn flush(&mut self) -> io::Result<()> {
@@ -86,7 +96,8 @@ impl<W: Write> ChangeReport<W> {
         self.summary.records += 1;
         let tested = sample.and_then(|sample| {
             let input = [StreamRecords { labels: sample.labels.clone(), records: vec![sample.record.clone()] }];
-            let output = self.pipeline.apply(&input, &accepted_times()).map_err(|error| error.to_string())?;
+            let output =
+                self.pipeline.run(&input, &accepted_times(), self.options).map_err(|error| error.to_string())?;
             Ok((sample, output))
         });
         match tested {

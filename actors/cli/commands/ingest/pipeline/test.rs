@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::error::ErrorKind;
 use clap::{Args, value_parser};
-use millpond_agent::input::ParseOptions;
+use millpond_agent::input::{InputFormatArg, ParseOptions};
 
 use super::changes::ChangeReport;
 use super::file::PipelineFile;
@@ -77,6 +77,7 @@ pub(super) async fn run(args: &TestArgs) -> Result<ExitCode> {
     let range = args.range.bounds().unwrap_or_else(|error| error.exit());
     let pipeline = PipelineFile::read(&args.file)?.pipeline;
     let mut report = ChangeReport::new(pipeline, BufWriter::new(io::stdout()), args.json, args.changed);
+    report.options.may_be_split = args.parsing.format != InputFormatArg::Plain;
     if let Some(query) = &args.query {
         let (filter, limit) = (RecordFilter::detect(query.clone()), args.limit.unwrap_or(STORED_RECORDS_DEFAULT));
         let mut client = QueryClient::new(&args.nodes)?;
