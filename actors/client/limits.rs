@@ -54,6 +54,8 @@ pub(crate) mod layer {
     pub(crate) const BATCH_BYTES: usize = MIB;
     /// How long an event waits for others to share its request.
     pub(crate) const LINGER: Duration = Duration::from_millis(200);
+    /// The delay before a batch is sent again that no node has decided on.
+    pub(crate) const REFUSAL_DELAY: Duration = Duration::from_millis(500);
     /// How long a dropped guard waits by default. It covers an election.
     pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
     /// How long a batch fails before that is reported. It is retried afterwards too.

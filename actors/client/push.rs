@@ -18,6 +18,11 @@ const KEY_HEADER: &str = "idempotency-key";
 /// Asks the node to replace unusable timestamps instead of rejecting their records.
 const LENIENT_HEADER: &str = "x-millpond-lenient";
 
+/// A push body without streams.
+const EMPTY_BODY: Bytes = Bytes::from_static(&[0]);
+/// The key is known with another body. No retry can change that.
+const KEY_REUSED: u16 = 422;
+
 /// The acknowledgement of a push whose records are all on the disks of a majority of their replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -60,6 +65,20 @@ impl Client {
     #[doc(hidden)]
     pub async fn push_encoded(&self, key: &str, body: Bytes) -> Result<PushReport, Error> {
         self.push_body(key, true, body).await
+    }
+
+    /// If an error of [`Self::push_encoded`] is the cluster's decision on the records, returns how many it stored and its reason.
+    ///
+    /// A 400 may be the response to every request, as with an invalid tenant or plain HTTP to a proxy's TLS port. That must not discard
+    /// all logs, so an empty request tells the two apart.
+    #[doc(hidden)]
+    pub async fn final_rejection(&self, key: &str, error: &Error) -> Option<(usize, String)> {
+        if let Error::Refused { status: KEY_REUSED, message } = error {
+            return Some((0, message.clone()));
+        }
+        let Error::Rejected(rejection) = error else { return None };
+        let is_final = rejection.stored > 0 || self.push_encoded(&format!("{key}-empty"), EMPTY_BODY).await.is_ok();
+        is_final.then(|| (rejection.stored, rejection.message.clone()))
     }
 
     async fn push_body(&self, key: &str, is_lenient: bool, body: Bytes) -> Result<PushReport, Error> {

@@ -7,7 +7,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use millpond_client::Error;
 use tokio::time::{sleep, timeout};
 
@@ -23,10 +22,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest time for which a cluster keeps an idempotency key.
 const KEY_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
-/// A push body without streams.
-const EMPTY_BODY: Bytes = Bytes::from_static(&[0]);
-/// The key is known with another body. No retry can change that.
-const KEY_REUSED: u16 = 422;
 
 /// The cluster's final answer to a batch.
 struct Delivery {
@@ -108,7 +103,6 @@ impl Shipper {
     async fn deliver(&self, batch: &SpooledBatch) -> Delivery {
         let mut is_waiting_for_streams = false;
         loop {
-            let rejected = |stored, message| Delivery { stored, retries: 0, rejection: Some(message) };
             match self.client.push_encoded(&batch.key, batch.body.clone()).await {
                 Ok(report) => {
                     let retries = report.attempts.saturating_sub(1).into();
@@ -120,24 +114,19 @@ impl Shipper {
                         (self.report)(ShipperEvent::StreamLimit { message: rejection.message });
                     }
                 }
-                Err(Error::Rejected(rejection)) => {
-                    if rejection.stored > 0 || self.accepts_empty_request(&batch.key).await {
-                        return rejected(rejection.stored as u64, rejection.message);
+                Err(error) => {
+                    if let Some((stored, message)) = self.client.final_rejection(&batch.key, &error).await {
+                        return Delivery { stored: stored as u64, retries: 0, rejection: Some(message) };
                     }
-                    (self.report)(ShipperEvent::Refused {
-                        message: format!("rejected with 400: {}", rejection.message),
-                    });
+                    let message = if let Error::Rejected(rejection) = &error {
+                        format!("rejected with 400: {}", rejection.message)
+                    } else {
+                        error.to_string()
+                    };
+                    (self.report)(ShipperEvent::Refused { message });
                 }
-                Err(Error::Refused { status: KEY_REUSED, message }) => return rejected(0, message),
-                Err(error) => (self.report)(ShipperEvent::Refused { message: error.to_string() }),
             }
             sleep(RETRY_DELAY).await;
         }
-    }
-
-    /// Tells a 400 for the records from a 400 for every request, as with an invalid tenant or plain HTTP to a proxy's TLS port. The latter
-    /// must not discard all logs.
-    async fn accepts_empty_request(&self, key: &str) -> bool {
-        self.client.push_encoded(&format!("{key}-empty"), EMPTY_BODY).await.is_ok()
     }
 }

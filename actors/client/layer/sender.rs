@@ -6,7 +6,7 @@ use std::time::{Instant, SystemTime};
 use std::{io, thread};
 
 use tokio::runtime;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::event::QueuedEvent;
 use super::fit::fit;
@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::dispatch::RetryPolicy;
 use crate::encoder::{PushStreamEncoder, encode};
 use crate::error::{Error, FailedAttempt};
-use crate::limits::layer::{BATCH_BYTES, LINGER, REPORT_AFTER, REPORT_INTERVAL};
+use crate::limits::layer::{BATCH_BYTES, LINGER, REFUSAL_DELAY, REPORT_AFTER, REPORT_INTERVAL};
 use crate::random;
 use crate::record::to_nanos;
 
@@ -155,14 +155,17 @@ impl Sender {
                 return Ok(batch.records());
             };
             self.complain(&error);
-            match error {
-                Error::Unavailable { .. } if self.events.is_closed() => return Err(Abandoned),
-                Error::Unavailable { .. } => {}
-                Error::Rejected(rejection) => return Ok(rejection.stored.min(batch.records() - 1)),
-                Error::Invalid(_) | Error::Refused { .. } | Error::RefusedWithCode { .. } | Error::Response(_) => {
-                    return Ok(0);
-                }
+            if let Some((stored, _)) = self.client.final_rejection(&key, &error).await {
+                return Ok(stored.min(batch.records() - 1));
             }
+            // Smaller batches still pass, and the queue is only in memory.
+            if matches!(error, Error::Refused { status: 413, .. } | Error::RefusedWithCode { status: 413, .. }) {
+                return Ok(0);
+            }
+            if self.events.is_closed() {
+                return Err(Abandoned);
+            }
+            sleep(REFUSAL_DELAY).await;
         }
     }
 

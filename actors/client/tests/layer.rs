@@ -115,6 +115,14 @@ fn rejected_events_are_counted_and_reported() {
 }
 
 #[test]
+fn a_batch_is_kept_while_a_proxy_refuses_it() {
+    let refusals = [status(404, "no route"), status(400, "plain HTTP"), status(400, "plain HTTP")];
+    let fixture = Fixture::new(MockNode::replying(refusals), |layer| layer);
+    fixture.emit(|| info!("event"));
+    assert_eq!(counts(fixture.guard.flush(WAIT)), [1, 0, 0]);
+}
+
+#[test]
 fn the_guard_gives_up_at_its_deadline_and_says_why() {
     let node = MockNode::start(|_| status(401, "unknown token"));
     let fixture = Fixture::new(node, |layer| layer.flush_timeout(Duration::from_millis(10)));
