@@ -1,5 +1,7 @@
 //! Parses and formats timestamps. This file handles RFC 3339, and `formats` handles all other formats. The module does not read a clock.
 
+mod custom;
+mod east_asian;
 mod formats;
 mod parsed;
 mod zone;
@@ -11,6 +13,7 @@ use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::Offset;
 
+pub use custom::TimeFormat;
 pub use formats::MONTHS;
 pub use formats::{TimestampDefaults, parse_epoch};
 pub use parsed::{DateOrder, ObservedDateOrders, ParsedTime};

@@ -104,6 +104,8 @@ fn a_time_is_used_only_if_ingest_would_accept_it() {
         run(stages, &["ts=2027-01-15T08:59:59", "ts=2020-01-01T00:00:00Z", "ts=2030-01-01T00:00:00Z", "ts=soon"], &[]);
     let times: Vec<_> = streams[0].records.iter().map(|record| record.timestamp).collect();
     assert_eq!((times, counts.failed), (vec![NOW - 1_000_000_000, NOW, NOW, NOW], 3));
+    let (streams, _) = run("{kind='time', field='ts', format='%y%m%d%H%M%S'}", &["x"], &[("ts", "270115075959")]);
+    assert_eq!(streams[0].records[0].timestamp, NOW - 1_000_000_000);
 }
 
 #[test]
@@ -294,6 +296,7 @@ fn redaction_finds_keys_in_every_spelling_and_keeps_the_text_around_a_secret() {
     for (line, expected) in [
         ("发送失败，收件人：zhang@example.com，订单88123", "发送失败，收件人：#，订单88123"),
         ("已向123@qq.com发送，张三@例子.中国。ann@example.jp様", "已向#发送，#。#様"),
+        (r#"改密码：{"password": "x"} password=a，b"#, r##"改密码：#": "#"} password=#"##),
         ("«иван1@почта.рф»", "«#»"),
         ("登录失败，密码：a1，请重试", "登录失败，密码：#，请重试"),
         (
@@ -358,6 +361,10 @@ fn json_gives_the_same_result_for_a_raw_and_a_split_record() {
     let format = r#"{kind='logql', query='| json | line_format "is {{.status}}"'}"#;
     assert!(shown(&run_split(format, "paid", &fields[..1]))[0].ends_with("is 200 | status=200 message=paid"));
     assert!(shown(&run_split(format, "panic", &[("pid", "7")]))[0].ends_with("panic | pid=7"));
+    let hide = r#"{kind='logql', query='| json | __error__="" | line_format "is {{.status}}" | drop msg'}"#;
+    assert!(shown(&run_split(hide, "{user} paid", &fields[..1]))[0].ends_with("is 200 | status=200"));
+    let plain = r#"{kind='redact', match='| json | __error__!=""', patterns=['1'], with='#'}"#;
+    assert_eq!(only_line(&run_split(plain, "pin 1", &[("pid", "7")])), Some("pin #"));
 }
 
 #[test]

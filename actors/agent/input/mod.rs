@@ -44,7 +44,7 @@ pub struct InputLogLine {
 
 /// Pairs `now`, in nanoseconds since the Unix epoch, with the system's time zone, or with UTC if it has none.
 pub fn local_time_context(now: i64) -> TimestampDefaults {
-    TimestampDefaults { now, zone: TimeZone::try_system().map_or(DefaultTimeZone::UTC, DefaultTimeZone::from) }
+    TimestampDefaults::new(now, TimeZone::try_system().map_or(DefaultTimeZone::UTC, DefaultTimeZone::from))
 }
 
 /// Returns a reader with the defaults of `millpond send`.

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use millpond_base::time::{DateOrder, DefaultTimeZone, ParsedTime, TimestampDefaults};
+use millpond_base::time::{DateOrder, DefaultTimeZone, ParsedTime, TimeFormat, TimestampDefaults};
 use millpond_decode::normalize::{RawRecord, RecordNormalizer, SourceOptions};
 use millpond_decode::reader::{InputFormat, LogFileOptions, LogReader, MultilineMode};
 use serde::Deserialize;
 
 const INVALID_TIME: &str = "an invalid timestamp or a two-digit year: such records get the current time. If the timestamp has no zone and appears to be in the \
- future, set the zone with --timezone";
+ future, set the zone with --timezone. For another format, set --time-format";
 const AMBIGUOUS_DATE: &str = "a date with an ambiguous day and month order that the other dates do not resolve: such records get the current time. Set the order \
  with --date-order dmy or --date-order mdy";
 const OTHER_ORDER: &str =
@@ -65,6 +65,9 @@ pub struct ParseOptions {
     /// Order of day and month in dates such as 01/02/2026 [default: inferred from the other dates in the input]
     #[arg(long, value_enum, value_name = "ORDER")]
     pub date_order: Option<DateOrderArg>,
+    /// Format of the timestamps, as for strptime, such as '%y%m%d %H:%M:%S%.f' [default: any known format]
+    #[arg(long, value_name = "FORMAT", allow_hyphen_values = true)]
+    pub time_format: Option<TimeFormat>,
 }
 
 impl ParseOptions {
@@ -75,7 +78,8 @@ impl ParseOptions {
     }
 
     fn time_context(&self, now: i64) -> TimestampDefaults {
-        self.timezone.clone().map_or_else(|| super::local_time_context(now), |zone| TimestampDefaults { now, zone })
+        let zone = self.timezone.clone().unwrap_or_else(|| super::local_time_context(now).zone);
+        TimestampDefaults { now, zone, format: self.time_format.clone() }
     }
 
     /// Returns a reader positioned at the start of a file. `now` is in nanoseconds since the Unix epoch.

@@ -10,7 +10,9 @@
 //! in the future, the zone must be wrong and the timestamp is invalid.
 
 use super::zone::candidate_offsets;
-use super::{DAY, DateOrder, DefaultTimeZone, NANOS, ParsedTime, civil_from_seconds, days_since_epoch, to_nanos};
+use super::{
+    DAY, DateOrder, DefaultTimeZone, NANOS, ParsedTime, TimeFormat, civil_from_seconds, days_since_epoch, to_nanos,
+};
 use crate::limits::TIMESTAMP_AHEAD_MAX;
 
 /// The three-letter month abbreviations.
@@ -25,17 +27,37 @@ pub struct TimestampDefaults {
     pub now: i64,
     /// The time zone for timestamps that have none.
     pub zone: DefaultTimeZone,
+    /// A format that takes precedence over the known ones.
+    pub format: Option<TimeFormat>,
 }
 
 impl TimestampDefaults {
     /// Creates timestamp defaults with UTC as the time zone.
     pub fn utc(now: i64) -> Self {
-        Self { now, zone: DefaultTimeZone::UTC }
+        Self::new(now, DefaultTimeZone::UTC)
+    }
+
+    pub fn new(now: i64, zone: DefaultTimeZone) -> Self {
+        Self { now, zone, format: None }
+    }
+
+    /// Like [`Self::parse_start`], but only in `format`.
+    #[inline]
+    pub fn parse_start_in_format(&self, text: &[u8]) -> Option<(ParsedTime, usize)> {
+        let (parts, length) = self.format.as_ref()?.parse_start(text)?;
+        let cuts_a_number =
+            text[..length].last().is_some_and(u8::is_ascii_digit) && text.get(length).is_some_and(u8::is_ascii_digit);
+        (!cuts_a_number).then(|| (parts.resolve(self), length))
     }
 
     /// Parses text that consists only of a timestamp. A number is taken as seconds, milliseconds, microseconds or nanoseconds, by its
     /// magnitude.
     pub fn parse(&self, text: &str) -> ParsedTime {
+        if let Some((time, _)) =
+            self.parse_start_in_format(text.as_bytes()).filter(|(_, length)| *length >= text.trim_end().len())
+        {
+            return time;
+        }
         if let Some(parts) = rfc3339(text.as_bytes()) {
             return parts.resolve(self);
         }
@@ -135,22 +157,22 @@ pub fn parse_epoch(text: &str) -> Option<i64> {
 
 /// The components of a timestamp, before defaults are applied.
 #[derive(Clone, Copy, Debug, Default)]
-struct TimestampParts {
-    year: Option<i64>,
-    month: i64,
-    day: i64,
+pub(super) struct TimestampParts {
+    pub(super) year: Option<i64>,
+    pub(super) month: i64,
+    pub(super) day: i64,
     /// Seconds since midnight.
-    seconds: i64,
-    nanos: i64,
-    zone: ZoneSpec,
+    pub(super) seconds: i64,
+    pub(super) nanos: i64,
+    pub(super) zone: ZoneSpec,
     /// Whether the day/month order is unknown, so `day` and `month` are just the first and second number.
-    is_unordered: bool,
-    is_twelve_hour: bool,
+    pub(super) is_unordered: bool,
+    pub(super) is_twelve_hour: bool,
 }
 
 /// The time zone given in a timestamp.
 #[derive(Clone, Copy, Debug, Default)]
-enum ZoneSpec {
+pub(super) enum ZoneSpec {
     #[default]
     Absent,
     /// Seconds east of UTC.
@@ -203,7 +225,7 @@ fn year_of(seconds: i64) -> i64 {
 }
 
 /// A timestamp parser. Holds the unparsed rest of the input.
-struct TimestampParser<'a>(&'a [u8]);
+pub(super) struct TimestampParser<'a>(pub(super) &'a [u8]);
 
 impl<'a> TimestampParser<'a> {
     fn eat(&mut self, byte: u8) -> Option<()> {
@@ -211,12 +233,12 @@ impl<'a> TimestampParser<'a> {
         Some(())
     }
 
-    fn skip(&mut self, byte: u8) {
+    pub(super) fn skip(&mut self, byte: u8) {
         while self.eat(byte).is_some() {}
     }
 
     /// Consumes up to `most` digits. Returns their value and count.
-    fn number(&mut self, most: usize) -> Option<(i64, usize)> {
+    pub(super) fn number(&mut self, most: usize) -> Option<(i64, usize)> {
         let length = self.0.iter().take(most).take_while(|byte| byte.is_ascii_digit()).count();
         let (digits, rest) = self.0.split_at(length);
         self.0 = rest;
@@ -246,6 +268,10 @@ impl<'a> TimestampParser<'a> {
 
     fn parts(&mut self) -> Option<TimestampParts> {
         let first = self.0.first()?;
+        let digits = self.0.iter().take(4).take_while(|byte| byte.is_ascii_digit()).count();
+        if matches!(self.0[digits..], [0x80..=0xff, ..] | [b'.', b' ', ..]) {
+            return self.east_asian_date();
+        }
         if first.is_ascii_digit() { self.starting_with_number() } else { self.starting_with_name() }
     }
 
@@ -275,7 +301,9 @@ impl<'a> TimestampParser<'a> {
         self.skip(b' ');
         let (day, _) = self.number(2)?;
         self.0 = match self.0 {
-            [b' ', b'-', b' ', rest @ ..] | [b'T' | b't' | b' ' | b'_' | b'\t', rest @ ..] => rest,
+            [b' ', b'-', b' ', rest @ ..]
+            | [b' ', b' ', rest @ ..]
+            | [b'T' | b't' | b' ' | b'_' | b'\t', rest @ ..] => rest,
             _ => return None,
         };
         self.clock(TimestampParts { year: Some(year), month, day, ..TimestampParts::default() })
@@ -327,6 +355,10 @@ impl<'a> TimestampParser<'a> {
             }
         }
         let month = self.one_of(&MONTHS)? + 1;
+        self.after_month(month)
+    }
+
+    pub(super) fn after_month(&mut self, month: i64) -> Option<TimestampParts> {
         self.skip(b' ');
         let (day, _) = self.number(2)?;
         self.skip(b',');
@@ -354,8 +386,12 @@ impl<'a> TimestampParser<'a> {
     }
 
     /// Parses the time of day and the time zone.
-    fn clock(&mut self, date: TimestampParts) -> Option<TimestampParts> {
+    pub(super) fn clock(&mut self, date: TimestampParts) -> Option<TimestampParts> {
+        let leading_half = self.east_asian_half().inspect(|_| self.skip(b' '));
         let (mut hour, minute, second) = match self.number(6)? {
+            (hour, 1 | 2) if !self.0.starts_with(b":") => {
+                self.east_asian_minutes().map(|(minute, second)| (hour, minute, second))?
+            }
             (compact, 6) => (compact / 10_000, compact / 100 % 100, compact % 100),
             (hour, 1 | 2) => {
                 self.eat(b':')?;
@@ -367,6 +403,12 @@ impl<'a> TimestampParser<'a> {
         };
         let nanos = self.fraction();
         let half = self.meridiem();
+        if half.is_none()
+            && hour <= 12
+            && let Some(is_afternoon) = leading_half.or_else(|| self.trailing_east_asian_half())
+        {
+            hour = hour % 12 + if is_afternoon { 12 } else { 0 };
+        }
         if let Some(is_afternoon) = half {
             if !(1..=12).contains(&hour) {
                 return None;
@@ -549,7 +591,7 @@ mod tests {
 
     #[test]
     fn an_ambiguous_abbreviation_follows_the_configured_zone() {
-        let read = |posix, text| TimestampDefaults { now: AT, zone: zone(posix) }.parse_unambiguous(text);
+        let read = |posix, text| TimestampDefaults::new(AT, zone(posix)).parse_unambiguous(text);
         assert_eq!(read("CST-8", "2026-12-22 04:00:00 CST"), Some(AT));
         assert_eq!(read("CET-1", "2026-12-21 14:00:00 CST"), Some(AT));
         assert_eq!(read("IST-2", "2026-12-21 22:00:00 IST"), Some(AT));
@@ -644,7 +686,7 @@ mod tests {
 
     #[test]
     fn timestamp_without_a_zone_is_local_and_never_in_the_future() {
-        let berlin = TimestampDefaults { now: AT, zone: zone("CET-1") };
+        let berlin = TimestampDefaults::new(AT, zone("CET-1"));
         assert_eq!(berlin.parse_unambiguous("2026-12-21 21:00:00"), Some(AT));
         assert_eq!(berlin.parse_unambiguous("2026-12-21 20:00:00Z"), Some(AT));
         assert_eq!(TimestampDefaults::utc(AT).parse_unambiguous("2026-12-21 21:00:00"), None);

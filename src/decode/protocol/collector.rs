@@ -29,7 +29,7 @@ pub(super) struct RecordCollector<'a> {
 
 impl<'a> RecordCollector<'a> {
     pub(super) fn new(bounds: &'a TimestampBounds, options: &'a DecodeOptions) -> Self {
-        let time_context = TimestampDefaults { now: bounds.now, zone: options.times.zone.clone() };
+        let time_context = TimestampDefaults::new(bounds.now, options.times.zone.clone());
         let source = SourceOptions {
             labels: options.labels.clone(),
             host: options.get("host"),

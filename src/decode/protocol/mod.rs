@@ -63,7 +63,7 @@ pub const LENIENT_HEADER: &str = "x-millpond-lenient";
 /// The version of the decoding rules, which is mixed into a request's idempotency key. Increment it whenever a body decodes to different
 /// records than in the previous release. A request is written in parts, which shards deduplicate by key and part number only, so a retry
 /// after an upgrade would otherwise be skipped even though its parts hold different records.
-pub const DECODING_VERSION: u64 = 2;
+pub const DECODING_VERSION: u64 = 3;
 
 /// The protocol and format of a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

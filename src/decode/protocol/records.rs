@@ -27,7 +27,7 @@ pub(super) fn decode(
     options: &DecodeOptions,
 ) -> Result<DecodedRequest, ProtocolError> {
     let (mut validator, mut streams) = (RecordValidator::new(acceptance, false), StreamGrouper::default());
-    let time_context = TimestampDefaults { now: acceptance.now, zone: options.times.zone.clone() };
+    let time_context = TimestampDefaults::new(acceptance.now, options.times.zone.clone());
     let mut normalizer =
         RecordNormalizer::new(time_context.clone(), SourceOptions { is_explicit: true, ..SourceOptions::default() });
     let mut date_scanner = Some(LogReader::explicit(format, time_context.clone()));

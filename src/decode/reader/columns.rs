@@ -146,7 +146,7 @@ impl TableColumns {
             None if self.names.iter().any(|name| matches!(role(name.as_bytes()), MemberRole::Time(_))) => {
                 ParsedTime::Invalid
             }
-            None => super::line::search(row.as_bytes(), time_context).unwrap_or_default(),
+            None => super::line::search(row.as_bytes(), time_context).map_or(ParsedTime::Absent, |(time, _)| time),
         };
         let name = |at: usize| {
             self.names

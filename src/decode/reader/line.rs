@@ -2,10 +2,12 @@
 
 use millpond_base::record::SharedText;
 use millpond_base::time::{MONTHS, ParsedTime, TimestampDefaults};
+use millpond_base::words::is_inside_word;
 
 use super::parts::LinePart;
+use super::time_layout::{TimeLayout, TimePlace};
 use super::trace::TraceLineKind;
-use crate::normalize::{RawRecord, SEVERITIES, split_priority, time_of_value, without_colors_at_start};
+use crate::normalize::{LogSeverity, RawRecord, SEVERITIES, split_priority, time_of_value, without_colors_at_start};
 
 /// How far into a line its timestamp may start.
 const SEARCHED_BYTES: usize = 256;
@@ -14,23 +16,27 @@ const WORDS_BEFORE_MAX: usize = 3;
 
 /// Parses a text line into a record. If a container runtime wrote it, also returns its output (stdout or stderr) and whether it is the last
 /// part of a split line.
-pub(super) fn read(text: SharedText, time_context: &TimestampDefaults) -> (RawRecord, Option<LinePart>) {
+pub(super) fn read(
+    text: SharedText,
+    time_context: &TimestampDefaults,
+    layout: &mut TimeLayout,
+) -> (RawRecord, Option<LinePart>) {
     let (line, mut record) = (text.as_bytes(), RawRecord::default());
-    match time_context.parse_start(line) {
-        Some((time, length)) => {
-            record.time = time;
-            if let Some((part, rest)) = container(&line[length..]) {
-                record.field("stream", Some(part.output.clone()));
-                record.text = SharedText::within(text.buffer(), &text.as_str()[line.len() - rest.len()..]);
-                return (record, Some(part));
-            }
-        }
-        None => {
-            let (severity, rest) = priority(line).map_or((None, line), |(severity, rest)| (Some(severity), rest));
-            record.field("severity", severity.map(SharedText::from_static));
-            record.time = search(rest, time_context).unwrap_or_default();
-        }
+    let leading = time_context.parse_start(line);
+    if let Some((time, length)) = leading
+        && let Some((part, rest)) = container(&line[length..])
+    {
+        record.time = time;
+        record.field("stream", Some(part.output.clone()));
+        record.text = SharedText::within(text.buffer(), &text.as_str()[line.len() - rest.len()..]);
+        return (record, Some(part));
     }
+    let (severity, rest) = priority(line).map_or((None, line), |(severity, rest)| (Some(severity), rest));
+    record.field("severity", severity.map(SharedText::from_static));
+    let leading = leading.filter(|_| time_context.format.is_none()).map(|(time, _)| (time, TimePlace::Standard));
+    let found = leading.or_else(|| search(rest, time_context));
+    record.time =
+        found.filter(|(time, place)| layout.accepts(*time, *place)).map_or(ParsedTime::Absent, |(time, _)| time);
     record.text = text;
     (record, None)
 }
@@ -57,23 +63,41 @@ fn priority(line: &[u8]) -> Option<(&'static str, &[u8])> {
 }
 
 /// Finds the timestamp of a line, ignoring dates in the middle of a sentence.
-pub(super) fn search(line: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
+pub(super) fn search(line: &[u8], time_context: &TimestampDefaults) -> Option<(ParsedTime, TimePlace)> {
+    let (standard, inner) = (|time| (time, TimePlace::Standard), |time| (time, TimePlace::Inner));
     let line = without_colors_at_start(line);
+    let searched = &line[..line.len().min(SEARCHED_BYTES)];
+    if time_context.format.is_some() {
+        let mut starts =
+            (0..searched.len()).filter(|at| !line[*at].is_ascii_whitespace() && !is_inside_word(line, *at));
+        return starts.find_map(|at| {
+            time_context
+                .parse_start_in_format(&line[at..])
+                .map(|(time, _)| if at <= 1 { standard(time) } else { inner(time) })
+        });
+    }
     // W3C logs are in UTC.
     if let Some(date) = line.strip_prefix(b"#Date: ") {
-        return at_start(date, &TimestampDefaults::utc(time_context.now));
+        return at_start(date, &TimestampDefaults::utc(time_context.now)).map(standard);
     }
-    let searched = &line[..line.len().min(SEARCHED_BYTES)];
-    let marked = |at: usize| match line[at] {
-        b'[' => {
-            at_start(&line[at + 1..], time_context).or_else(|| unix_time(&line[1..], time_context).filter(|_| at == 0))
+    let marked = |at: usize| {
+        let rest = &line[at + 1..];
+        match line[at] {
+            b'[' if at == 0 => at_start(rest, time_context).or_else(|| unix_time(rest, time_context)).map(standard),
+            // An access log's `[21/Dec/2026:`.
+            b'[' if rest.get(2) == Some(&b'/') && rest.get(11) == Some(&b':') => {
+                at_start(rest, time_context).map(standard)
+            }
+            b'[' => at_start(rest, time_context).map(inner),
+            _ => of_key(&line[..at], rest, time_context)
+                .map(|time| if line[..at].contains(&b' ') { inner(time) } else { standard(time) }),
         }
-        _ => of_key(&line[..at], &line[at + 1..], time_context),
     };
     let time = after_header(line, time_context)
-        .or_else(|| klog(line, time_context))
-        .or_else(|| unix_time(line, time_context))
-        .or_else(|| memchr::memchr2_iter(b'[', b'=', searched).find_map(marked));
+        .or_else(|| klog(line, time_context).or_else(|| unix_time(line, time_context)).map(standard))
+        .or_else(|| after_header(after_compose_prefix(line)?, time_context))
+        .or_else(|| memchr::memchr2_iter(b'[', b'=', searched).find_map(marked))
+        .or_else(|| unix_milliseconds(line, time_context).map(inner));
     // Ignore a date found in an exception line, because the exception's message may quote any date.
     time.filter(|_| {
         !matches!(TraceLineKind::of(line), TraceLineKind::Header | TraceLineKind::Cause | TraceLineKind::Uncaught)
@@ -85,13 +109,12 @@ fn at_start(text: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime>
 }
 
 /// Finds a timestamp after a short header: `INFO 2026-..`, `https 2026-..`, `1:M 21 Dec 2026 ..`, `# Time: 2026-..`, `"2026-..",`.
-fn after_header(line: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
-    const PLAIN_WORDS: [&str; 12] =
-        ["http", "https", "grpcs", "ws", "wss", "tls", "trace", "debug", "info", "warn", "warning", "error"];
-    let mut rest = line;
+fn after_header(line: &[u8], time_context: &TimestampDefaults) -> Option<(ParsedTime, TimePlace)> {
+    const SCHEMES: [&str; 6] = ["http", "https", "grpcs", "ws", "wss", "tls"];
+    let (mut rest, mut place) = (line, TimePlace::Standard);
     for _ in 0..=WORDS_BEFORE_MAX {
         if let Some(time) = at_start(rest.strip_prefix(b"\"").unwrap_or(rest), time_context) {
-            return Some(time);
+            return Some((time, place));
         }
         let length =
             rest.iter().take(SEARCHED_BYTES).position(|byte| matches!(byte, b' ' | b'\t' | b',' | b';' | b'|'))?;
@@ -99,10 +122,19 @@ fn after_header(line: &[u8], time_context: &TimestampDefaults) -> Option<ParsedT
         let bare = word.strip_suffix(b":").unwrap_or(word);
         let is_prose =
             bare.iter().all(u8::is_ascii_alphabetic) && bare.iter().any(u8::is_ascii_lowercase) && rest[length] == b' ';
-        let is_known =
-            || word == b"Time:" || PLAIN_WORDS.iter().any(|known| bare.eq_ignore_ascii_case(known.as_bytes()));
+        // A name before a colon labels its date, unlike a process such as `nginx[7]:`.
+        let is_label = bare.len() < word.len() && bare.last().is_some_and(u8::is_ascii_alphabetic);
+        let is_foreign_prose = !word.is_ascii() && !word.ends_with(b"]");
+        let is_known = word == b"Time:"
+            || LogSeverity::of_word(bare).is_some()
+            || SCHEMES.iter().any(|known| bare.eq_ignore_ascii_case(known.as_bytes()));
+        place = if is_known { place } else { TimePlace::Inner };
         // An indented or `key: value` line is part of a data dump, so its dates are not log timestamps.
-        if word.is_empty() || word.ends_with(b"\":") || word.contains(&b'=') || is_prose && !is_known() {
+        if word.is_empty()
+            || word.ends_with(b"\":")
+            || word.contains(&b'=')
+            || (is_prose || is_label || is_foreign_prose) && !is_known
+        {
             return None;
         }
         rest = without_colors_at_start(rest[length + 1..].trim_ascii_start());
@@ -116,6 +148,22 @@ fn unix_time(text: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime
     let length = text.iter().take(32).take_while(|byte| byte.is_ascii_digit() || **byte == b'.').count();
     let nanos = time_of_value(std::str::from_utf8(&text[..length]).ok()?, time_context).nanos()?;
     (!time_context.is_ahead(nanos)).then_some(ParsedTime::At(nanos))
+}
+
+/// Parses the 13 digits that start a line, if they are a time in the past.
+fn unix_milliseconds(line: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
+    let (digits, [b' ' | b'\t' | b'|' | b',', ..]) = line.split_at_checked(13)? else { return None };
+    digits.iter().all(u8::is_ascii_digit).then_some(())?;
+    let nanos = time_of_value(std::str::from_utf8(digits).ok()?, time_context).nanos()?;
+    (!time_context.is_ahead(nanos)).then_some(ParsedTime::At(nanos))
+}
+
+/// Strips the `web-1  | ` of `docker compose logs`.
+fn after_compose_prefix(line: &[u8]) -> Option<&[u8]> {
+    let name = line.iter().take(SEARCHED_BYTES).position(|byte| *byte == b' ').filter(|name| *name > 0)?;
+    let rest = without_colors_at_start(line[name..].trim_ascii_start().strip_prefix(b"|")?);
+    // A row of a table looks alike, but its date has no `T`.
+    Some(without_colors_at_start(rest.strip_prefix(b" ")?)).filter(|rest| rest.get(10) == Some(&b'T'))
 }
 
 /// Parses the timestamp in a logfmt pair, given the text before and after its `=`.
@@ -147,6 +195,10 @@ fn klog(line: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
     let (level, date) = (line.first()?, line.get(1..5)?);
     if !b"IWEF".contains(level) || !date.iter().all(u8::is_ascii_digit) {
         return None;
+    }
+    // glog writes the year too.
+    if line.get(5)?.is_ascii_digit() {
+        return at_start(&line[1..], time_context);
     }
     let (month, day) = std::str::from_utf8(date).ok()?.split_at(2);
     let month = std::str::from_utf8(*MONTHS.get(month.parse::<usize>().ok()?.checked_sub(1)?)?).ok()?;

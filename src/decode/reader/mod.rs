@@ -29,6 +29,7 @@ mod split;
 mod table;
 #[cfg(test)]
 mod tests;
+mod time_layout;
 mod trace;
 mod wrapper;
 
@@ -42,6 +43,7 @@ pub use self::multiline::MultilineMode;
 use self::parts::{LinePart, PartialContainerLines};
 use self::split::{RecordDelimiting, RecordSlice, RecordSplitter};
 use self::table::{TableReader, TableRowOrText};
+use self::time_layout::TimeLayout;
 use crate::encoding;
 pub use crate::encoding::{NotTextError, SNIFFED_BYTES, TextEncoding, sniff};
 use crate::normalize::RawRecord;
@@ -124,6 +126,8 @@ pub struct LogReader {
     joiner: MultilineJoiner,
     /// The most recent timestamp of a text line. Lines without a timestamp inherit it.
     last: ParsedTime,
+    /// `None` for a request body, whose lines may come from many files.
+    layout: Option<TimeLayout>,
     ready: VecDeque<Result<RecordAtLine, ReadError>>,
 }
 
@@ -139,6 +143,7 @@ impl LogReader {
             parts: PartialContainerLines::default(),
             joiner: MultilineJoiner::new(MultilineMode::Off),
             last: ParsedTime::Absent,
+            layout: None,
             ready: VecDeque::new(),
         }
     }
@@ -151,7 +156,7 @@ impl LogReader {
 
     /// Creates a reader for a file. [`InputFormat::Text`] disables multi-line joining and table detection.
     pub fn of_file(format: InputFormat, time_context: TimestampDefaults, options: LogFileOptions) -> Self {
-        let mut reader = Self::new(format, time_context);
+        let mut reader = Self { layout: Some(TimeLayout::default()), ..Self::new(format, time_context) };
         if format != InputFormat::Text {
             reader.splitter.unwraps = true;
             let may_be_table = options.is_table || !matches!(options.multiline, MultilineMode::Start(_));
@@ -224,6 +229,11 @@ impl LogReader {
         first.map_or(0, |first| self.splitter.line().saturating_sub(first))
     }
 
+    /// Returns the number of lines whose date was taken for a part of their message, because the other lines have theirs elsewhere.
+    pub fn quoted_dates(&self) -> usize {
+        self.layout.as_ref().map_or(0, |layout| layout.quoted)
+    }
+
     /// Returns true if the input has proved to be a table.
     pub fn is_table(&self) -> bool {
         self.table.as_ref().is_some_and(TableReader::is_confirmed)
@@ -291,7 +301,7 @@ impl LogReader {
         if text.len() <= LINE_BYTES_MAX {
             return self.emit(Err(ReadError { line, column: None, why: ReadErrorKind::TooLong }));
         }
-        let time = Some(line::read(text.clone(), &self.time_context).0.time).filter(|time| *time != ParsedTime::Absent);
+        let time = Some(self.read_line(text.clone()).0.time).filter(|time| *time != ParsedTime::Absent);
         self.emit(Ok(RecordAtLine {
             line,
             record: RawRecord { time: time.unwrap_or(self.last), text, ..RawRecord::default() },
@@ -324,8 +334,12 @@ impl LogReader {
         }
     }
 
+    fn read_line(&mut self, text: SharedText) -> (RawRecord, Option<LinePart>) {
+        line::read(text, &self.time_context, self.layout.as_mut().unwrap_or(&mut TimeLayout::default()))
+    }
+
     fn read_text(&mut self, line: usize, text: SharedText) {
-        let (mut record, part) = line::read(text, &self.time_context);
+        let (mut record, part) = self.read_line(text);
         if let Some(part) = part {
             return self.take_part(RecordAtLine { line, record }, part);
         }

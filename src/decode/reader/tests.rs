@@ -125,6 +125,24 @@ fn timestamps_of_common_line_formats_are_detected() {
         ("\"2026-12-21T20:00:00Z\",\"error\"", Some(0)),
         ("[main] [2026-12-21 20:00:00] x", Some(0)),
         ("1797883200.250 12 10.0.0.1 TCP_MISS/200", Some(250_000_000)),
+        ("2026年12月21日 星期一 20:00:00 下午茶", Some(0)),
+        ("2026年12月21日(月) 午後8時00分00秒 x", Some(0)),
+        ("2026년 12월 21일 오후 8:00:00 x", Some(0)),
+        ("2026. 12. 21. 오후 8:00:00 x", Some(0)),
+        ("2026/12/21 下午 08:00:00 x", Some(0)),
+        ("十二月 21, 2026 8:00:00 下午 shop.Main start", Some(0)),
+        ("12月 21 20:00:00 web-1 sshd[9]: x", Some(0)),
+        ("web  | 2026-12-21T20:00:00.000000000Z x", Some(0)),
+        ("I20261221 20:00:00.000000 1952 main.cc:25] x", Some(0)),
+        ("1797883200000 x", Some(0)),
+        ("2026-12-21 08:00:00 下午茶", Some(-43_200_000_000_000)),
+        ("created_at: 2024-03-01 10:00:00", None),
+        ("下单时间： 2024-03-01 10:00:00", None),
+        ("Last-Modified: Fri, 01 Mar 2024 10:00:00 GMT", None),
+        ("my-app: 2026/12/21 20:00:00 x", Some(0)),
+        ("订单服务 2026-12-21 20:00:00 x", Some(0)),
+        ("2026-12-21 08:00:00 오후 배치", Some(-43_200_000_000_000)),
+        ("1234567890123 shipped", None),
         ("expires 2020-01-01 00:00:00", None),
         ("level=info time=12 msg=\"since ts=1500000000\"", None),
         ("java.text.ParseException: bad date [2020-01-01 00:00:00]", None),
@@ -454,4 +472,35 @@ proptest! {
     fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..96), piece in 1_usize..99) {
         let _ = read_in(InputFormat::Auto, &bytes, piece);
     }
+}
+
+#[test]
+fn a_date_in_another_place_than_usual_is_the_time_only_if_it_continues_the_log() {
+    let times = |text: String| {
+        entries(text).iter().map(|entry| summarize(entry).1.unwrap() / 1_000_000_000).collect::<Vec<_>>()
+    };
+    let (usual, old) = ("2026-12-21 20:00:00 INFO rows\n", "7 2026-12-20 20:00:00 paid\n");
+    assert_eq!(times(usual.to_owned() + &old.repeat(20) + "w1 2026-12-21 20:00:05 x"), [&[0; 21][..], &[5]].concat());
+    assert_eq!(
+        times("2026-12-19 20:00:00 banner\n".to_owned() + &old.repeat(3)),
+        [-172_800, -172_800, -86_400, -86_400]
+    );
+    assert_eq!(times(old.repeat(2) + usual + old), [-86_400, -86_400, 0, -86_400]);
+}
+
+#[test]
+fn a_given_time_format_is_found_in_lines_and_in_members() {
+    for (format, text) in [
+        ("%y%m%d %H%M%S", "261221 200000 148 INFO x"),
+        ("%m.%d %H:%M:%S", "2020-01-01 00:00:00 [12.21 20:00:00] x"),
+        ("- %s", "- 1797883200 x"),
+        ("%d/%m/%y %I:%M %p %z", r#"{"time":"21/12/26 09:00 PM +0100","msg":"x"}"#),
+    ] {
+        let defaults = TimestampDefaults { format: Some(format.parse().unwrap()), ..time_context() };
+        let found = read_with(LogReader::new(InputFormat::Auto, defaults), text.as_bytes(), 99);
+        assert_eq!(found[0].as_ref().unwrap().record.time, ParsedTime::At(AT), "{format}");
+    }
+    assert!(
+        ["%H:%M", "yyyy-MM-dd", "%!"].iter().all(|format| format.parse::<millpond_base::time::TimeFormat>().is_err())
+    );
 }

@@ -1,6 +1,6 @@
 //! Sets a record's timestamp from a field. If that is missing, unreadable or outside the accepted range, the record keeps its timestamp.
 
-use millpond_base::time::{DefaultTimeZone, TimestampDefaults};
+use millpond_base::time::{DefaultTimeZone, TimeFormat, TimestampDefaults};
 use millpond_decode::normalize::time_of_value;
 use serde::Deserialize;
 
@@ -12,22 +12,26 @@ use crate::record::PipelineRecord;
 pub(super) struct Settings {
     field: String,
     zone: Option<String>,
+    format: Option<String>,
 }
 
 pub(super) struct TimeStage {
     field: String,
     zone: DefaultTimeZone,
+    format: Option<TimeFormat>,
 }
 
 impl Stage for TimeStage {
     type Settings = Settings;
 
-    fn new(Settings { field, zone }: Settings) -> Result<Self, String> {
-        Ok(Self { field, zone: zone.map_or(Ok(DefaultTimeZone::UTC), |name| name.parse())? })
+    fn new(Settings { field, zone, format }: Settings) -> Result<Self, String> {
+        let format = format.map(|text| text.parse()).transpose().map_err(|why| format!("invalid `format`: {why}"))?;
+        Ok(Self { field, format, zone: zone.map_or(Ok(DefaultTimeZone::UTC), |name| name.parse())? })
     }
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
-        let defaults = TimestampDefaults { now: context.bounds.now, zone: self.zone.clone() };
+        let defaults =
+            TimestampDefaults { now: context.bounds.now, zone: self.zone.clone(), format: self.format.clone() };
         match record.value(&self.field).map(|value| time_of_value(value, &defaults).nanos()) {
             Some(Some(time)) if context.bounds.contains(time) => record.record.timestamp = time,
             Some(Some(_)) => record.failure = Some("the time is outside retention or too far ahead"),

@@ -1,0 +1,55 @@
+//! Timestamp formats that users give, in the notation of `strptime`.
+
+use std::str::FromStr;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use jiff::fmt::strtime::{self, BrokenDownTime};
+
+use super::formats::{TimestampParts, ZoneSpec};
+
+/// A format that gives at least the month, the day and the hour.
+#[derive(Clone, Debug)]
+pub struct TimeFormat(Arc<str>);
+
+impl FromStr for TimeFormat {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let invalid = |why: &dyn ToString| format!("{}; a valid format is `%y%m%d %H:%M:%S%.f`", why.to_string());
+        let example = strtime::format(text, Timestamp::UNIX_EPOCH).map_err(|error| invalid(&error))?;
+        BrokenDownTime::parse(text, &example).map_err(|error| invalid(&error))?;
+        let format = Self(text.into());
+        format
+            .parse_start(example.as_bytes())
+            .ok_or_else(|| invalid(&"the format needs a month, a day and an hour"))?;
+        Ok(format)
+    }
+}
+
+impl TimeFormat {
+    /// Also returns the length of the timestamp.
+    pub(super) fn parse_start(&self, text: &[u8]) -> Option<(TimestampParts, usize)> {
+        let (mut read, length) = BrokenDownTime::parse_prefix(&*self.0, text).ok()?;
+        if let Some(unix_time) = read.timestamp() {
+            read = unix_time.into();
+        }
+        // The name of a zone would be ignored.
+        if read.iana_time_zone().is_some() && read.offset().is_none() {
+            return None;
+        }
+        let (month, day) =
+            read.month().zip(read.day()).or_else(|| read.to_date().ok().map(|date| (date.month(), date.day())))?;
+        let time = read.hour().and(read.to_time().ok())?;
+        let parts = TimestampParts {
+            year: read.year().map(i64::from),
+            month: month.into(),
+            day: day.into(),
+            seconds: i64::from(time.hour()) * 3_600 + i64::from(time.minute()) * 60 + i64::from(time.second()),
+            nanos: time.subsec_nanosecond().into(),
+            zone: read.offset().map_or(ZoneSpec::Absent, |offset| ZoneSpec::Offset(offset.seconds().into())),
+            ..TimestampParts::default()
+        };
+        Some((parts, length))
+    }
+}
