@@ -1,7 +1,9 @@
-//! Detects text encodings and converts input to UTF-8. Supports UTF-8, UTF-16 and Windows-1252.
+//! Detects text encodings and converts input to UTF-8. Supports UTF-8, UTF-16 and Windows-1252, and for files also `legacy_encoding.rs`.
 
 use bytes::Bytes;
 use millpond_base::record::SharedText;
+
+use crate::legacy_encoding::LegacyDecoder;
 
 /// The text encoding of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,12 +92,13 @@ pub fn sniff(start: &[u8]) -> Result<TextEncoding, NotTextError> {
     Ok(TextEncoding::Bytes)
 }
 
-/// Converts the chunks of a file to UTF-8. Single-byte encodings pass through and are converted line by line later.
+/// Converts the chunks of a file to UTF-8. Without `legacy`, single-byte encodings pass through and are converted line by line later.
 #[derive(Debug, Default)]
 pub(crate) struct TextDecoder {
     encoding: Option<TextEncoding>,
     /// Buffered bytes: an incomplete character, or too few bytes to detect the encoding.
     buffered: Vec<u8>,
+    pub(crate) legacy: Option<LegacyDecoder>,
 }
 
 impl TextDecoder {
@@ -114,11 +117,17 @@ impl TextDecoder {
                 self.encoding = Some(encoding);
                 let bom =
                     [&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\xfe\xff"].into_iter().find(|bom| chunk.starts_with(bom));
+                self.legacy.take_if(|_| bom.is_some());
                 return self.decode(chunk.slice(bom.map_or(0, <[u8]>::len)..), is_end);
             }
         };
         let unit: fn([u8; 2]) -> u16 = match encoding {
-            TextEncoding::Bytes => return chunk,
+            TextEncoding::Bytes => {
+                return match &mut self.legacy {
+                    Some(legacy) => legacy.decode(chunk, is_end),
+                    None => chunk,
+                };
+            }
             TextEncoding::Utf16Little => u16::from_le_bytes,
             TextEncoding::Utf16Big => u16::from_be_bytes,
         };

@@ -5,6 +5,7 @@
 
 mod encoding;
 mod json;
+mod legacy_encoding;
 pub mod normalize;
 pub mod protocol;
 pub mod reader;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use millpond_base::time::{DateOrder, DefaultTimeZone, ParsedTime, TimeFormat, TimestampDefaults};
 use millpond_decode::normalize::{RawRecord, RecordNormalizer, SourceOptions};
-use millpond_decode::reader::{InputFormat, LogFileOptions, LogReader, MultilineMode};
+use millpond_decode::reader::{InputFormat, LegacyEncoding, LogFileOptions, LogReader, MultilineMode};
 use serde::Deserialize;
 
 const INVALID_TIME: &str = "an invalid timestamp or a two-digit year: such records get the current time. If the timestamp has no zone and appears to be in the \
@@ -68,6 +68,9 @@ pub struct ParseOptions {
     /// Format of the timestamps, as for strptime, such as '%y%m%d %H:%M:%S%.f' [default: any known format]
     #[arg(long, value_name = "FORMAT", allow_hyphen_values = true)]
     pub time_format: Option<TimeFormat>,
+    /// Encoding of the text, such as gbk, big5, shift_jis, euc-kr or windows-1251 [default: detected]
+    #[arg(long, value_name = "NAME")]
+    pub encoding: Option<LegacyEncoding>,
 }
 
 impl ParseOptions {
@@ -88,7 +91,7 @@ impl ParseOptions {
         let is_table =
             self.format == InputFormatArg::Csv || name.split('.').skip(1).any(|part| matches!(part, "csv" | "tsv"));
         let options = LogFileOptions { multiline: self.multiline.clone().unwrap_or_default(), is_table };
-        LogReader::of_file(self.format.record_format(), self.time_context(now), options)
+        LogReader::of_file(self.format.record_format(), self.time_context(now), options).with_encoding(self.encoding)
     }
 
     /// Returns a normalizer for the records of a file.

@@ -94,7 +94,7 @@ impl Assembler {
         if output != ORDINARY || !is_at_start || !position.table_header.is_empty() {
             let mut earlier = new();
             if output == ORDINARY {
-                earlier.feed(Bytes::copy_from_slice(&position.table_header));
+                earlier.feed([UTF8_BOM, &position.table_header].concat().into());
             }
             reader.resume_after(earlier, output == ORDINARY && is_at_start);
         }
@@ -104,6 +104,10 @@ impl Assembler {
     /// Signals that the end of the file was reached. Later lines are new, so they do not inherit a timestamp.
     pub(super) fn caught_up(&mut self) {
         self.outputs.iter_mut().filter_map(|output| output.reader.as_mut()).for_each(|reader| reader.caught_up());
+    }
+
+    pub(super) fn quoted_dates(&self) -> usize {
+        self.outputs[ORDINARY].reader.as_ref().map_or(0, |reader| reader.quoted_dates())
     }
 
     pub(super) fn is_table(&self) -> bool {
@@ -171,7 +175,7 @@ impl Assembler {
 
 /// Returns the first lines of `text`, as few as show that it is a table and what its columns are.
 pub(super) fn table_header(options: &ParseOptions, origin: &str, text: &Bytes, now: i64) -> Option<Vec<u8>> {
-    let (mut reader, mut start) = (options.reader(Path::new(origin), now), 0);
+    let (mut reader, mut start) = (options.reader(Path::new(origin), now).with_encoding(None), 0);
     for end in memchr::memchr_iter(b'\n', text).take(TABLE_LINES_MAX) {
         reader.feed(text.slice(start..=end));
         while reader.next_entry().is_some() {}

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millpond_base::limits::READ_BYTES_MAX;
 use millpond_base::time::ObservedDateOrders;
-use millpond_decode::reader::ReadErrorKind;
+use millpond_decode::reader::{LegacyDecoder, ReadErrorKind};
 
 use super::assembler::{self, Assembler, Entries, OUTPUTS, Release};
 use super::content::{find_text, first_text};
@@ -39,6 +39,7 @@ pub(super) struct Turn<'t> {
 
 /// The part of a log's state that a restart can rebuild.
 pub(super) struct Parser {
+    decoder: LegacyDecoder,
     assembler: Assembler,
     labeller: Labeller,
     dates: ObservedDateOrders,
@@ -59,6 +60,7 @@ impl Log {
         let (source, origin) = (&turn.sources[self.source?], &self.position.origin);
         let parser = self.parser.get_or_insert_with(|| {
             Box::new(Parser {
+                decoder: LegacyDecoder::new(source.parsing.encoding),
                 assembler: Assembler::new(&source.parsing, origin, turn.clock.instant),
                 labeller: Labeller::of_file(origin, source, turn.host, turn.clock.unix_nanos),
                 dates: ObservedDateOrders::default(),
@@ -149,7 +151,7 @@ impl Log {
         // Only an imported position is started without an encoding. It lacks the table's header too.
         if is_started {
             self.position.encoding = Some(encoding);
-            self.save_table_header(&encoding.whole_lines(&text), turn);
+            self.save_table_header(&text, encoding, turn);
         }
         Ok(Some(encoding))
     }
@@ -204,7 +206,17 @@ impl Log {
         let (clock, mut entries) = (turn.clock, Entries::new());
         let Some((parser, position)) = self.parser(turn) else { return };
         let was_table = parser.assembler.is_table();
-        parser.assembler.feed(position, text, clock, &mut entries);
+        let noticed = parser.decoder.notices().len();
+        let text = if encoding.is_wide() { text.clone() } else { parser.decoder.decode(text.clone(), true) };
+        for notice in &parser.decoder.notices()[noticed..] {
+            turn.sink.report.warn(format!("{}: {notice}", position.origin));
+        }
+        parser.assembler.feed(position, &text, clock, &mut entries);
+        if parser.assembler.quoted_dates() > 0 {
+            let why =
+                "the date in some lines is not used, because the other lines have their timestamp in another place";
+            turn.sink.report.warn(format!("{}: {why}", position.origin));
+        }
         for release in [Release::Records, Release::Everything] {
             for output in 0..OUTPUTS {
                 if position.held[output].len() > held_max {
@@ -216,16 +228,18 @@ impl Log {
         if let Some(file) = self.file.as_ref().filter(|_| may_have_header)
             && let Ok((_, first)) = first_text(file, self.position.is_archive, TABLE_HEADER_BYTES_MAX)
         {
-            self.save_table_header(&encoding.whole_lines(&first), turn);
+            self.save_table_header(&first, encoding, turn);
         }
         self.position.encoding = Some(encoding);
         self.emit(entries, turn);
     }
 
-    fn save_table_header(&mut self, first_lines: &Bytes, turn: &Turn<'_>) {
+    fn save_table_header(&mut self, start: &[u8], encoding: Encoding, turn: &Turn<'_>) {
         let Some(source) = self.source else { return };
         let (options, now) = (&turn.sources[source].parsing, turn.clock.unix_nanos);
-        if let Some(header) = assembler::table_header(options, &self.position.origin, first_lines, now) {
+        let mut decoder = LegacyDecoder::new(options.encoding.filter(|_| !encoding.is_wide()));
+        let first_lines = decoder.decode(encoding.whole_lines(start), true);
+        if let Some(header) = assembler::table_header(options, &self.position.origin, &first_lines, now) {
             *self.position.table_header = header;
         }
     }

@@ -48,18 +48,21 @@ struct FileTable {
     timezone: Option<String>,
     date_order: Option<DateOrderArg>,
     time_format: Option<String>,
+    encoding: Option<String>,
 }
 
 impl TryFrom<FileTable> for FileSettings {
     type Error = String;
 
     fn try_from(table: FileTable) -> Result<Self, String> {
-        let FileTable { paths, exclude, labels, format, multiline, timezone, date_order, time_format } = table;
+        let FileTable { paths, exclude, labels, format, multiline, timezone, date_order, time_format, encoding } =
+            table;
         let multiline = multiline.map(|text| text.parse()).transpose().map_err(|why| format!("multiline: {why}"))?;
         let timezone = timezone.map(|text| text.parse()).transpose().map_err(|why| format!("timezone: {why}"))?;
         let time_format =
             time_format.map(|text| text.parse()).transpose().map_err(|why| format!("time_format: {why}"))?;
-        let parsing = ParseOptions { format, multiline, timezone, date_order, time_format };
+        let encoding = encoding.map(|text| text.parse()).transpose().map_err(|why| format!("encoding: {why}"))?;
+        let parsing = ParseOptions { format, multiline, timezone, date_order, time_format, encoding };
         Ok(Self { paths, exclude, labels, parsing, is_literal: false })
     }
 }

@@ -58,7 +58,7 @@ impl Encoding {
         if is_last { breaks.next_back() } else { breaks.next() }.map(|at| at + 1)
     }
 
-    /// Returns whole lines that end with line feeds, without a byte order mark. The reader converts single-byte encodings line by line.
+    /// Returns whole lines that end with line feeds, without a byte order mark. Other encodings than UTF-16 are converted later.
     pub(super) fn decode(self, bytes: Bytes) -> Bytes {
         let text = match self {
             Self::Bytes => bytes,

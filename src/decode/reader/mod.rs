@@ -46,6 +46,7 @@ use self::table::{TableReader, TableRowOrText};
 use self::time_layout::TimeLayout;
 use crate::encoding;
 pub use crate::encoding::{NotTextError, SNIFFED_BYTES, TextEncoding, sniff};
+pub use crate::legacy_encoding::{EncodingNotice, LegacyDecoder, LegacyEncoding};
 use crate::normalize::RawRecord;
 use millpond_base::limits::LINE_BYTES_MAX;
 use millpond_base::record::SharedText;
@@ -164,6 +165,17 @@ impl LogReader {
             reader.joiner = MultilineJoiner::new(options.multiline);
         }
         reader
+    }
+
+    /// Converts the input from this encoding, or from a detected one, unless it has a byte order mark.
+    #[must_use]
+    pub fn with_encoding(mut self, given: Option<LegacyEncoding>) -> Self {
+        self.splitter.decoder.legacy = Some(LegacyDecoder::new(given));
+        self
+    }
+
+    pub fn encoding_notices(&self) -> &[EncodingNotice] {
+        self.splitter.decoder.legacy.as_ref().map_or(&[], LegacyDecoder::notices)
     }
 
     /// Prepares this new reader to continue a file in the middle or after truncation, by taking over the table columns from `earlier`, a

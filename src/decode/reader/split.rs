@@ -71,7 +71,7 @@ enum JsonWrapperPosition {
 #[derive(Debug, Default)]
 pub(super) struct RecordSplitter {
     format: InputFormat,
-    decoder: TextDecoder,
+    pub(super) decoder: TextDecoder,
     form: Option<RecordDelimiting>,
     /// The latest input. `at` is the read position in it.
     fed: Bytes,

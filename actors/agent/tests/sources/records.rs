@@ -177,3 +177,16 @@ fn a_busy_file_does_not_starve_many_others_and_few_stay_open() {
     follower.settle().append("quiet99.log", "again\n");
     assert_eq!(follower.settle().stored.len(), 60_101);
 }
+
+#[test]
+fn a_file_in_gbk_is_converted_wherever_the_agent_crashes_and_a_detection_is_reported() {
+    let failed = b"\xd6\xa7\xb8\xb6\xca\xa7\xb0\xdc\n";
+    let prepare = |follower: &mut Follower| follower.settings.files[0].parsing.encoding = Some("gbk".parse().unwrap());
+    for follower in in_pieces("app.log", &failed.repeat(2), prepare) {
+        assert_eq!(follower.lines(), ["支付失败"; 2]);
+    }
+    let mut follower = Follower::new(&["app.log"]);
+    follower.append("app.log", failed.repeat(20));
+    assert_eq!(follower.settle().lines(), ["支付失败"; 20]);
+    assert!(follower.has_warning("read as GBK"));
+}

@@ -67,6 +67,8 @@ pub(super) struct SendBatchBuilder {
     refused: usize,
     /// The timestamp warnings already printed.
     warned: Vec<&'static str>,
+    /// The number of the reader's encoding notices that were printed.
+    noticed: usize,
     events: mpsc::Sender<UploaderMessage>,
 }
 
@@ -95,6 +97,7 @@ impl SendBatchBuilder {
             began: Instant::now(),
             refused: 0,
             warned: Vec::new(),
+            noticed: 0,
             events,
         }
     }
@@ -105,11 +108,18 @@ impl SendBatchBuilder {
         self.events.blocking_send(events).is_ok()
     }
 
+    fn warn(&self, warning: impl std::fmt::Display) {
+        // If the upload task has stopped, the next batch notices it.
+        let _ = self.notify(UploaderMessage::Warning(format!("{}: {warning}", self.name)));
+    }
+
     /// Adds records from `reader` until it is empty or the batch is full. Returns false if the upload task has stopped.
     #[must_use]
     pub(super) fn fill(&mut self, reader: &mut LogReader) -> bool {
         self.normalizer.time_context.now = now();
         reader.set_now(self.normalizer.time_context.now);
+        let notices = reader.encoding_notices();
+        notices[std::mem::replace(&mut self.noticed, notices.len())..].iter().for_each(|notice| self.warn(notice));
         while !self.is_full()
             && let Some(read) = self.dates.next(reader)
         {
@@ -130,9 +140,7 @@ impl SendBatchBuilder {
             && !self.warned.contains(&warning)
         {
             self.warned.push(warning);
-            if !self.notify(UploaderMessage::Warning(format!("{}: line {number} has {warning}", self.name))) {
-                return false;
-            }
+            self.warn(format_args!("line {number} has {warning}"));
         }
         let (line, is_cut) = InputLogLine::from_record(record, &self.labels);
         self.push(&line);

@@ -1,0 +1,226 @@
+//! Converts files from encodings such as GBK, Shift_JIS and Windows-1251 to UTF-8.
+//!
+//! Several programs may write to one log, so lines that are clearly UTF-8 stay as they are. The encoding is detected from the others.
+
+use std::fmt;
+use std::str::FromStr;
+
+use bytes::Bytes;
+use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
+use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
+use millpond_base::limits::READ_BYTES_MAX;
+
+/// With fewer bytes outside ASCII, detection is often wrong.
+const RELIABLE_BYTES: usize = 128;
+/// After this many, it is not repeated.
+const SETTLED_BYTES: usize = 4 << 10;
+
+/// An encoding in which ASCII text is valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LegacyEncoding(&'static Encoding);
+
+impl FromStr for LegacyEncoding {
+    type Err = &'static str;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
+        let name = name.to_ascii_lowercase();
+        let aliases =
+            [("cp932", "sjis"), ("cp936", "gbk"), ("cp949", "euc-kr"), ("cp950", "big5"), ("latin-1", "latin1")];
+        let name = aliases.iter().find(|(alias, _)| *alias == name).map_or(&*name, |(_, name)| name);
+        let encoding = Encoding::for_label(name.as_bytes()).filter(|encoding| encoding.is_ascii_compatible());
+        encoding.map(Self).ok_or(
+            "expected a name such as utf-8, gbk, big5, shift_jis, euc-kr or windows-1251; UTF-16 is always detected",
+        )
+    }
+}
+
+/// A reason to check the converted text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EncodingNotice {
+    #[error("lines that are not UTF-8 are read as {0}; if that is wrong, set --encoding")]
+    Detected(&'static str),
+    #[error(
+        "lines that are not UTF-8 are read as {0}, but there is too little text to be sure: check them, and set --encoding"
+    )]
+    Guessed(&'static str),
+    #[error("bytes that are not valid {0} are replaced; if the text has another encoding, set --encoding")]
+    Invalid(&'static str),
+}
+
+#[derive(Default)]
+pub struct LegacyDecoder {
+    encoding: Option<&'static Encoding>,
+    is_given: bool,
+    /// The lines from which the encoding is detected, without most of their ASCII.
+    sample: Vec<u8>,
+    evidence: usize,
+    /// The end of the last chunk, which may be within a character.
+    rest: Vec<u8>,
+    notices: Vec<EncodingNotice>,
+}
+
+/// Leaves out the file's text.
+impl fmt::Debug for LegacyDecoder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.encoding.fmt(f)
+    }
+}
+
+fn non_ascii(text: &[u8]) -> usize {
+    text.iter().filter(|byte| !byte.is_ascii()).count()
+}
+
+/// Returns true for UTF-8, also if it was cut within a character.
+fn is_mostly_utf8(line: &[u8]) -> bool {
+    let invalid: usize = line.utf8_chunks().map(|chunk| usize::from(!chunk.invalid().is_empty())).sum();
+    let valid: usize = line.utf8_chunks().map(|chunk| non_ascii(chunk.valid().as_bytes())).sum();
+    valid + 2 >= 4 * invalid
+}
+
+/// Returns true for a line that is hardly valid UTF-8 by chance.
+fn is_clearly_utf8(line: &[u8]) -> bool {
+    let Ok(text) = std::str::from_utf8(line) else { return false };
+    let mut others = text.chars().filter(|character| !character.is_ascii());
+    let has_accent = || {
+        line.windows(4).any(|bytes| {
+            bytes[0].is_ascii_alphabetic() && bytes[1] == 0xc3 && (bytes[3].is_ascii_lowercase() || bytes[3] == 0xc3)
+        })
+    };
+    // Latin, Greek, Cyrillic and Arabic.
+    let is_letter = |character| matches!(u32::from(character), 0xc0..=0x17f | 0x386..=0x45f | 0x621..=0x64a);
+    others.clone().filter(|character| character.len_utf8() > 2).count() >= 2
+        || (others.clone().count() >= 4 || has_accent()) && others.all(is_letter)
+}
+
+impl LegacyDecoder {
+    pub fn new(given: Option<LegacyEncoding>) -> Self {
+        Self { encoding: given.map(|given| given.0), is_given: given.is_some(), ..Self::default() }
+    }
+
+    /// Returns each notice so far, once.
+    pub fn notices(&self) -> &[EncodingNotice] {
+        &self.notices
+    }
+
+    fn note(&mut self, notice: EncodingNotice) {
+        if !self.notices.contains(&notice) {
+            self.notices.push(notice);
+        }
+    }
+
+    /// Converts the next chunk. Until the end, an incomplete line may be held back.
+    pub fn decode(&mut self, chunk: Bytes, is_end: bool) -> Bytes {
+        let mut chunk =
+            if self.rest.is_empty() { chunk } else { [&std::mem::take(&mut self.rest), &*chunk].concat().into() };
+        if chunk.is_ascii() {
+            return chunk;
+        }
+        if !is_end {
+            // In all of these encodings, a byte below the digits is a whole character.
+            let forced = || chunk.iter().rposition(|byte| *byte < b'0').unwrap_or(chunk.len() - 1);
+            let last = memchr::memrchr(b'\n', &chunk).or_else(|| (chunk.len() > READ_BYTES_MAX).then(forced));
+            self.rest = chunk.split_off(last.map_or(0, |last| last + 1)).into();
+        }
+        if self.encoding.is_none() && std::str::from_utf8(&chunk).is_ok() {
+            return chunk;
+        }
+        let lines = chunk.split_inclusive(|byte| *byte == b'\n');
+        if !self.is_given && self.evidence < SETTLED_BYTES {
+            self.detect(lines.clone().filter(|line| !is_mostly_utf8(line)));
+        }
+        let mut text = String::with_capacity(2 * chunk.len());
+        for line in lines {
+            let encoding = self.encoding_of(line);
+            let (line, has_errors) = encoding.decode_without_bom_handling(line);
+            if has_errors {
+                self.note(EncodingNotice::Invalid(encoding.name()));
+            }
+            text.push_str(&line);
+        }
+        text.into()
+    }
+
+    fn encoding_of(&self, line: &[u8]) -> &'static Encoding {
+        let applies = |legacy: &&'static Encoding| {
+            if self.is_given {
+                true
+            } else if is_mostly_utf8(line) {
+                // A few East Asian characters can pass for UTF-8.
+                !legacy.is_single_byte()
+                    && self.evidence >= RELIABLE_BYTES
+                    && !legacy.decode_without_bom_handling(line).1
+            } else {
+                *legacy != WINDOWS_1252 || line.utf8_chunks().all(|chunk| chunk.valid().is_ascii())
+            }
+        };
+        self.encoding.filter(|_| !is_clearly_utf8(line)).filter(applies).unwrap_or(UTF_8)
+    }
+
+    fn detect<'a>(&mut self, lines: impl Iterator<Item = &'a [u8]>) {
+        let before = self.evidence;
+        for word in lines.flat_map(|line| line.split_inclusive(|byte| *byte < b'0')).filter(|word| !word.is_ascii()) {
+            if self.evidence < SETTLED_BYTES && self.sample.len() < READ_BYTES_MAX {
+                self.sample.extend_from_slice(word);
+                self.evidence += non_ascii(word);
+            }
+        }
+        if self.evidence == before {
+            return;
+        }
+        let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
+        detector.feed(&self.sample, false);
+        let is_reliable = self.evidence >= RELIABLE_BYTES;
+        // A few accents fit many encodings, of which this is the most common.
+        let has_only_accents = !is_reliable && self.sample.windows(4).all(|bytes| non_ascii(bytes) < 3);
+        let encoding = if has_only_accents { WINDOWS_1252 } else { detector.guess(None, Utf8Detection::Deny) };
+        if self.encoding.replace(encoding) != Some(encoding) {
+            self.note(if is_reliable { EncodingNotice::Detected } else { EncodingNotice::Guessed }(encoding.name()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn decoded(given: Option<&str>, bytes: &[u8], chunk: usize) -> (String, Vec<EncodingNotice>) {
+        let (mut decoder, mut text) = (LegacyDecoder::new(given.map(|name| name.parse().unwrap())), Vec::new());
+        bytes.chunks(chunk).for_each(|chunk| text.extend(decoder.decode(Bytes::copy_from_slice(chunk), false)));
+        text.extend(decoder.decode(Bytes::new(), true));
+        (String::from_utf8(text).unwrap(), decoder.notices)
+    }
+
+    #[test]
+    fn an_encoding_is_detected_with_a_notice_or_given() {
+        for (name, lines) in [
+            ("GBK", "ERROR 支付失败：余额不足，请稍后重试\n状态 200\n7,女\n"),
+            ("Big5", "ERROR 付款失敗：餘額不足，請稍後再試\n"),
+            ("Shift_JIS", "{\"msg\":\"ユーザーの表示に失敗しました\",\"kind\":\"機能\"}\n"),
+            ("EUC-KR", "ERROR 결제에 실패했습니다\n"),
+            ("windows-1251", "ERROR не удалось открыть файл\n"),
+            ("windows-1252", "Größe überschritten für Müller\n"),
+        ] {
+            let text = lines.repeat(40);
+            let bytes = Encoding::for_label(name.as_bytes()).unwrap().encode(&text).0;
+            assert_eq!(decoded(Some(name), &bytes, 7), (text.clone(), Vec::new()));
+            let mixed = [&bytes, "这是另一个程序\nGröße\nошибка".as_bytes()].concat();
+            assert_eq!(
+                decoded(None, &mixed, usize::MAX),
+                (format!("{text}这是另一个程序\nGröße\nошибка"), vec![EncodingNotice::Detected(name)])
+            );
+        }
+    }
+
+    #[test]
+    fn a_guess_and_invalid_bytes_are_reported() {
+        assert_eq!(
+            decoded(None, b"caf\xe9\n", 9),
+            ("café\n".to_owned(), vec![EncodingNotice::Guessed("windows-1252")])
+        );
+        assert_eq!(
+            decoded(None, &"支付失败".as_bytes()[..11], 2),
+            ("支付失\u{fffd}".to_owned(), vec![EncodingNotice::Invalid("UTF-8")])
+        );
+        assert_eq!(decoded(Some("gbk"), b"\xd6\n", 9).1, [EncodingNotice::Invalid("GBK")]);
+    }
+}
