@@ -32,7 +32,7 @@ const ACCEPT_DELAY: Duration = Duration::from_millis(100);
 /// A metric's name, its help, and how to read it.
 type StatusMetric = (&'static str, &'static str, fn(&ShipperStatus) -> u64);
 
-const COUNTERS: [StatusMetric; 11] = [
+const COUNTERS: [StatusMetric; 12] = [
     ("agent_read_records", "Records read from the sources", |status| status.sources.records),
     ("agent_read_bytes", "Bytes read from the sources", |status| status.sources.read_bytes),
     ("agent_sent_records", "Records that the cluster has stored", |status| status.sent_records),
@@ -43,6 +43,7 @@ const COUNTERS: [StatusMetric; 11] = [
     ("agent_lost_bytes", "Bytes that were known to be unread in lost files", |status| status.sources.lost_bytes),
     ("agent_truncated_records", "Records that were too long", |status| status.sources.truncated_records),
     ("agent_unreadable_records", "Records that could not be parsed", |status| status.sources.unreadable_records),
+    ("agent_untimed_records", "Records without a readable timestamp", |status| status.sources.untimed_records),
     ("agent_journal_restarts", "Restarts of journalctl", |status| status.sources.journal_restarts),
 ];
 

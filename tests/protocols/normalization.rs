@@ -334,3 +334,20 @@ async fn a_followed_file_gives_new_lines_the_current_time_and_keeps_csv_columns_
     let found = stored(5).await;
     assert_eq!((found.len(), found[2].names["order"].as_str(), found[4].text.as_str()), (5, "18", "again"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dry_run_needs_no_node_and_reports_every_guess() {
+    let world = TestCluster::prepare_single(1);
+    let file = world.dir.path().join("shop.log");
+    std::fs::write(&file, b"251120 150405 \xd6\xa7\xb8\xb6\xca\xa7\xb0\xdc\n".repeat(20)).unwrap();
+    let run = async |flags: &[&str]| {
+        let output = world.command(&[&["send", "--dry-run", file.to_str().unwrap()], flags].concat()).await;
+        assert!(output.status.success(), "{output:?}");
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap())
+    };
+    let [shown, notes] = run(&[]).await;
+    assert_eq!(shown.matches("支付失败").count(), 10, "{shown}");
+    assert!(notes.contains("read as GBK") && notes.contains("20 of 20 records got the current time"), "{notes}");
+    let [shown, notes] = run(&["--encoding", "gbk", "--timezone", "+08:00", "--time-format", "%y%m%d %H%M%S"]).await;
+    assert!(shown.starts_with("2025-11-20T07:04:05") && notes == "dry run: nothing was sent\n", "{shown}{notes}");
+}

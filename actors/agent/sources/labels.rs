@@ -84,6 +84,7 @@ impl Labeller {
             self.time_warning = warning;
             sink.report.warn(format!("{}: a line has {warning}", self.name));
         }
+        sink.report.counters.untimed_records += u64::from(record.time.nanos().is_none());
         record.fields.extend_from_slice(&self.fields);
         if input::fit_record(&mut record, &self.given) {
             sink.report.counters.truncated_records += 1;

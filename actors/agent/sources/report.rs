@@ -27,6 +27,8 @@ pub struct SourceCounters {
     pub truncated_records: u64,
     /// The records that were skipped, because they are not in the required format.
     pub unreadable_records: u64,
+    /// The records that got the time at which they were read.
+    pub untimed_records: u64,
     pub journal_restarts: u64,
 }
 

@@ -189,4 +189,5 @@ fn a_file_in_gbk_is_converted_wherever_the_agent_crashes_and_a_detection_is_repo
     follower.append("app.log", failed.repeat(20));
     assert_eq!(follower.settle().lines(), ["支付失败"; 20]);
     assert!(follower.has_warning("read as GBK"));
+    assert_eq!(follower.counters().untimed_records, 20);
 }

@@ -13,7 +13,8 @@ use tokio::sync::mpsc;
 
 use super::dates::DateOrderDetector;
 use super::key::{IdempotencyKeys, SendInputFiles};
-use crate::commands::{now, selector};
+use super::preview;
+use crate::commands::{now, pluralize, selector};
 
 /// Maximum time that a line from a pipe waits for its batch to fill. Also the idle time after which a pending multi-line record counts as
 /// complete.
@@ -33,6 +34,8 @@ pub(super) struct EncodedSendBatch {
 /// A message from a thread that reads input to the task that uploads batches.
 pub(super) enum UploaderMessage {
     Batch(EncodedSendBatch),
+    /// The lines that describe a record of a dry run.
+    Preview(String),
     /// A warning that does not fail the command, such as a temporary read error.
     Warning(String),
     /// Some input was permanently skipped or truncated.
@@ -69,6 +72,11 @@ pub(super) struct SendBatchBuilder {
     warned: Vec<&'static str>,
     /// The number of the reader's encoding notices that were printed.
     noticed: usize,
+    /// The number of records, and of those that got the current time.
+    records: usize,
+    untimed: usize,
+    /// Whether the first records are shown, and none is sent.
+    pub(super) is_dry_run: bool,
     events: mpsc::Sender<UploaderMessage>,
 }
 
@@ -98,6 +106,9 @@ impl SendBatchBuilder {
             refused: 0,
             warned: Vec::new(),
             noticed: 0,
+            records: 0,
+            untimed: 0,
+            is_dry_run: false,
             events,
         }
     }
@@ -162,6 +173,13 @@ impl SendBatchBuilder {
         }
         let labels = self.labels.iter().chain(&line.labels).chain(&self.defaults);
         let text = selector(labels.map(|(name, value)| (name.as_str(), value.as_str())));
+        (self.records, self.untimed) = (self.records + 1, self.untimed + usize::from(line.timestamp.is_none()));
+        if self.is_dry_run {
+            // The next batch notices if nobody listens.
+            let _ = self.records > preview::RECORDS
+                || self.notify(UploaderMessage::Preview(preview::describe(&text, line)));
+            return;
+        }
         // Lines without a timestamp get strictly increasing ones, which preserves their order.
         let timestamp = line.timestamp.unwrap_or_else(|| {
             self.last = now().max(self.last + 1);
@@ -203,6 +221,22 @@ impl SendBatchBuilder {
             read_bytes,
         };
         self.notify(UploaderMessage::Batch(batch))
+    }
+
+    /// Reports the records that did not get a time of their own.
+    pub(super) fn report_times(&self, reader: &LogReader) {
+        if self.untimed > 0 {
+            let (untimed, all) = (self.untimed, pluralize(self.records as u64, "records"));
+            self.warn(format_args!(
+                "{untimed} of {all} got the current time; if they have timestamps, set --time-format"
+            ));
+        }
+        if reader.quoted_dates() > 0 {
+            let lines = pluralize(reader.quoted_dates() as u64, "lines");
+            self.warn(format_args!(
+                "the date in {lines} is not used, because the other lines have their timestamp in another place"
+            ));
+        }
     }
 
     /// Reports how many skipped or truncated records were not listed individually.

@@ -8,6 +8,7 @@ mod checkpoint;
 mod dates;
 mod follow;
 mod key;
+mod preview;
 
 use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
@@ -54,6 +55,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
   millpond send --follow /var/log/nginx/access.log     follow a file, including across log rotation
   millpond send events.ndjson                          JSON objects with a time, message, level, ...
   millpond send --timezone Asia/Shanghai pg.log        a file from a host in another time zone
+  millpond send --dry-run --encoding gbk shop.log      check the text, times and fields first
   millpond send --multiline '^\d{4}-' app.log          each line that starts with a year begins a record
 
 The format is detected from the content: JSON, CSV, W3C logs, syslog, Docker and Kubernetes logs, or plain text. A stack trace
@@ -80,6 +82,9 @@ pub(crate) struct Args {
     /// Keep sending lines as they are appended to the files
     #[arg(long, short)]
     follow: bool,
+    /// Send nothing: show how the first ten records of each input are read, and check the others
+    #[arg(long, conflicts_with = "follow")]
+    dry_run: bool,
     /// Add a label to every record; can be repeated, and overrides a label of the same name in the input
     #[arg(long = "label", short, value_name = "NAME=VALUE", value_parser = label_argument)]
     labels: Vec<(String, String)>,
@@ -126,6 +131,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         }
         File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
     }
+    if args.dry_run {
+        return preview::run(read(&args, files)).await;
+    }
     let bar = progress(&args, &files);
     if args.follow {
         return follow::run(&args, bar).await;
@@ -148,7 +156,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         let batch = match event {
             None => break false,
             Some(UploaderMessage::Batch(batch)) => EncodedSendBatch { key: batch.key + &run, ..batch },
-            Some(UploaderMessage::Warning(message)) => {
+            Some(UploaderMessage::Warning(message) | UploaderMessage::Preview(message)) => {
                 bar.suspend(|| eprintln!("{message}"));
                 continue;
             }
@@ -177,8 +185,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 /// Reads the files in sequence on a background thread.
 fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<UploaderMessage> {
     let (sender, events) = mpsc::channel(BATCHES_AHEAD_MAX);
-    let (reading, labels) = (args.reading.clone(), args.labels.clone());
-    thread::spawn(move || read_files(&files, &reading, &labels, &sender));
+    let (reading, labels, is_dry_run) = (args.reading.clone(), args.labels.clone(), args.dry_run);
+    thread::spawn(move || read_files(&files, &reading, &labels, is_dry_run, &sender));
     events
 }
 
@@ -262,11 +270,13 @@ fn read_files(
     files: &[PathBuf],
     reading: &ParseOptions,
     labels: &[(String, String)],
+    is_dry_run: bool,
     events: &mpsc::Sender<UploaderMessage>,
 ) {
     let inputs = SendInputFiles::default();
     for file in files {
         let mut batcher = SendBatchBuilder::new(file, reading, labels, inputs.clone(), events.clone());
+        batcher.is_dry_run = is_dry_run;
         match read_file(file, reading, &mut batcher) {
             Ok(true) => batcher.end(),
             Ok(false) => return,
@@ -334,6 +344,7 @@ fn read_file(file: &Path, reading: &ParseOptions, batcher: &mut SendBatchBuilder
             return Ok(false);
         }
         if is_end {
+            batcher.report_times(&reader);
             return Ok(true);
         }
     }
@@ -360,10 +371,11 @@ mod tests {
     fn every_line_of_a_file_is_in_one_batch_in_order() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("app.log");
-        let text: String = (0..40_000).map(|at| format!("line {at} {}\n", "x".repeat(60))).collect();
+        let text: String =
+            (0..40_000).map(|at| format!("2020-01-01T00:00:00Z line {at} {}\n", "x".repeat(60))).collect();
         std::fs::write(&file, &text).unwrap();
         let (sender, mut events) = mpsc::channel(16);
-        read_files(&[file], &ParseOptions::default(), &[], &sender);
+        read_files(&[file], &ParseOptions::default(), &[], false, &sender);
         drop(sender);
         let (mut records, mut bytes, mut read) = (0, 0, 0);
         while let Some(events) = events.blocking_recv() {
