@@ -53,6 +53,24 @@ impl LogSeverity {
         })
     }
 
+    /// Like [`Self::of_word`], also in Chinese, Japanese and Korean. Searches do not use it, so that stored ones keep their meaning.
+    pub fn of_any_language(word: &[u8]) -> Option<Self> {
+        if word.first()?.is_ascii() {
+            return Self::of_word(word);
+        }
+        // `java.util.logging` translates `SEVERE`, which is an error.
+        Some(match std::str::from_utf8(word).ok()? {
+            "调试" | "調試" | "除錯" | "デバッグ" | "디버그" => Self::Debug,
+            "信息" | "資訊" | "情報" | "정보" => Self::Info,
+            "警告" | "경고" => Self::Warn,
+            "错误" | "錯誤" | "严重" | "嚴重" | "エラー" | "重大" | "오류" | "에러" | "심각" => {
+                Self::Error
+            }
+            "致命" | "致命错误" | "致命的" | "치명적" => Self::Fatal,
+            _ => return None,
+        })
+    }
+
     /// Maps the numeric levels of syslog, pino and bunyan, and Monolog. Their ranges do not overlap.
     pub fn of_number(number: u16) -> Option<Self> {
         Some(match number {

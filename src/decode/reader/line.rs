@@ -80,6 +80,7 @@ pub(super) fn search(line: &[u8], time_context: &TimestampDefaults) -> Option<(P
     if let Some(date) = line.strip_prefix(b"#Date: ") {
         return at_start(date, &TimestampDefaults::utc(time_context.now)).map(standard);
     }
+    let is_logfmt = || searched.iter().find(|byte| matches!(byte, b' ' | b'=')) == Some(&b'=');
     let marked = |at: usize| {
         let rest = &line[at + 1..];
         match line[at] {
@@ -90,7 +91,7 @@ pub(super) fn search(line: &[u8], time_context: &TimestampDefaults) -> Option<(P
             }
             b'[' => at_start(rest, time_context).map(inner),
             _ => of_key(&line[..at], rest, time_context)
-                .map(|time| if line[..at].contains(&b' ') { inner(time) } else { standard(time) }),
+                .map(|time| if is_logfmt() { standard(time) } else { inner(time) }),
         }
     };
     let time = after_header(line, time_context)
@@ -111,10 +112,13 @@ fn at_start(text: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime>
 /// Finds a timestamp after a short header: `INFO 2026-..`, `https 2026-..`, `1:M 21 Dec 2026 ..`, `# Time: 2026-..`, `"2026-..",`.
 fn after_header(line: &[u8], time_context: &TimestampDefaults) -> Option<(ParsedTime, TimePlace)> {
     const SCHEMES: [&str; 6] = ["http", "https", "grpcs", "ws", "wss", "tls"];
-    let (mut rest, mut place) = (line, TimePlace::Standard);
+    let (mut rest, mut place, mut is_labelled) = (line, TimePlace::Standard, false);
     for _ in 0..=WORDS_BEFORE_MAX {
-        if let Some(time) = at_start(rest.strip_prefix(b"\"").unwrap_or(rest), time_context) {
-            return Some((time, place));
+        let text = rest.strip_prefix(b"\"").unwrap_or(rest);
+        if let Some((time, length)) = time_context.parse_start(text) {
+            // After a logger's prefix, a message follows the time.
+            let has_message = matches!(text[length..], [b' ' | b'\t', _, ..]);
+            return (!is_labelled || has_message).then_some((time, place));
         }
         let length =
             rest.iter().take(SEARCHED_BYTES).position(|byte| matches!(byte, b' ' | b'\t' | b',' | b';' | b'|'))?;
@@ -126,15 +130,12 @@ fn after_header(line: &[u8], time_context: &TimestampDefaults) -> Option<(Parsed
         let is_label = bare.len() < word.len() && bare.last().is_some_and(u8::is_ascii_alphabetic);
         let is_foreign_prose = !word.is_ascii() && !word.ends_with(b"]");
         let is_known = word == b"Time:"
-            || LogSeverity::of_word(bare).is_some()
+            || LogSeverity::of_any_language(bare).is_some()
             || SCHEMES.iter().any(|known| bare.eq_ignore_ascii_case(known.as_bytes()));
         place = if is_known { place } else { TimePlace::Inner };
+        is_labelled |= (is_label || is_foreign_prose) && !is_known;
         // An indented or `key: value` line is part of a data dump, so its dates are not log timestamps.
-        if word.is_empty()
-            || word.ends_with(b"\":")
-            || word.contains(&b'=')
-            || (is_prose || is_label || is_foreign_prose) && !is_known
-        {
+        if word.is_empty() || word.ends_with(b"\":") || word.contains(&b'=') || is_prose && !is_known {
             return None;
         }
         rest = without_colors_at_start(rest[length + 1..].trim_ascii_start());
@@ -150,10 +151,10 @@ fn unix_time(text: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime
     (!time_context.is_ahead(nanos)).then_some(ParsedTime::At(nanos))
 }
 
-/// Parses the 13 digits that start a line, if they are a time in the past.
+/// Parses the 13 digits that start a line, if they are a time since 2014. Lower numbers are more often ids.
 fn unix_milliseconds(line: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
     let (digits, [b' ' | b'\t' | b'|' | b',', ..]) = line.split_at_checked(13)? else { return None };
-    digits.iter().all(u8::is_ascii_digit).then_some(())?;
+    (digits.iter().all(u8::is_ascii_digit) && digits >= b"14".as_slice()).then_some(())?;
     let nanos = time_of_value(std::str::from_utf8(digits).ok()?, time_context).nanos()?;
     (!time_context.is_ahead(nanos)).then_some(ParsedTime::At(nanos))
 }

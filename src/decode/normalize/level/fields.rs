@@ -2,6 +2,7 @@
 
 use millpond_base::record::SharedText;
 
+use super::line::of_letter;
 use super::{LogSeverity, of_line};
 use crate::normalize::known_names::KnownNames;
 
@@ -16,6 +17,8 @@ enum NumericLevelScale {
     OpenTelemetry,
     /// A syslog severity, but only if the record comes from syslog or the journal, because jobs and tickets also have priorities.
     Priority,
+    /// A letter, but only in a record of MongoDB.
+    MongoDb,
 }
 
 static SCALES: KnownNames<NumericLevelScale> = KnownNames::new(&[
@@ -24,7 +27,12 @@ static SCALES: KnownNames<NumericLevelScale> = KnownNames::new(&[
     (NumericLevelScale::OpenTelemetry, &["severity_number", "severitynumber"]),
     (NumericLevelScale::Python, &["levelno"]),
     (NumericLevelScale::Priority, &["priority"]),
+    (NumericLevelScale::MongoDb, &["s"]),
+    (NumericLevelScale::Common, &["级别", "日志级别", "級別", "レベル", "레벨"]),
 ]);
+
+const NEXTCLOUD_LEVELS: [LogSeverity; 5] =
+    [LogSeverity::Debug, LogSeverity::Info, LogSeverity::Warn, LogSeverity::Error, LogSeverity::Fatal];
 
 /// Removes the color codes around a value.
 fn uncolored(value: &[u8]) -> &[u8] {
@@ -52,6 +60,10 @@ fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: 
         fields.clone().any(|(name, _)| wanted.iter().any(|wanted| name.eq_ignore_ascii_case(wanted.as_bytes())))
     };
     let of_number = |name: &[u8], scale, number: u16| match scale {
+        NumericLevelScale::MongoDb => None,
+        NumericLevelScale::Common if number <= 4 && has(&["reqId"]) && has(&["remoteAddr"]) => {
+            Some(NEXTCLOUD_LEVELS[usize::from(number)])
+        }
         NumericLevelScale::Common | NumericLevelScale::Priority if number > 7 => {
             LogSeverity::of_number(number).filter(|_| scale == NumericLevelScale::Common)
         }
@@ -97,7 +109,10 @@ fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: 
     for (name, value) in fields.clone() {
         let Some(scale) = SCALES.get(name) else { continue };
         let value = uncolored(value).trim_ascii();
-        if let Some(level) = LogSeverity::of_word(value) {
+        if scale == NumericLevelScale::MongoDb {
+            numbered = numbered
+                .or_else(|| of_letter(*value.first()?).filter(|_| value.len() <= 2 && has(&["ctx"]) && has(&["c"])));
+        } else if let Some(level) = LogSeverity::of_any_language(value) {
             return Some(level);
         }
         numbered = numbered.or_else(|| of_number(name, scale, std::str::from_utf8(value).ok()?.parse().ok()?));
@@ -132,6 +147,10 @@ mod tests {
         for (fields, want) in [
             (&[("app", "error"), ("Severity_Text", " WARN ")][..], Some(LogSeverity::Warn)),
             (&[("level", "loud"), ("lvl", "dbg")], Some(LogSeverity::Debug)),
+            (&[("级别", "错误")], Some(LogSeverity::Error)),
+            (&[("s", "W"), ("c", "NETWORK"), ("ctx", "listener")], Some(LogSeverity::Warn)),
+            (&[("s", "error")], None),
+            (&[("reqId", "a"), ("level", "1"), ("remoteAddr", "")], Some(LogSeverity::Info)),
             (&[("levels", "warn")], None),
             (&[("level", "50")], Some(LogSeverity::Error)),
             (&[("level", "3")], Some(LogSeverity::Error)),

@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 
 use aho_corasick::{AhoCorasick, AhoCorasickKind, MatchKind};
 use millpond_base::limits::LEVEL_SCAN_BYTES;
+use millpond_base::words::is_inside_word;
 
 use super::LogSeverity;
 
@@ -77,7 +78,9 @@ fn first_marker(line: &[u8]) -> Option<LevelEvidence> {
             None => {}
         }
     }
-    likely.or_else(|| starts_with_exception(line).then_some(LevelEvidence::Likely(LogSeverity::Error)))
+    likely
+        .or_else(|| of_east_asian_word(line).map(LevelEvidence::Likely))
+        .or_else(|| starts_with_exception(line).then_some(LevelEvidence::Likely(LogSeverity::Error)))
 }
 
 /// Matches lines such as `TypeError: ..` and `java.io.IOException: ..`.
@@ -91,15 +94,8 @@ fn starts_with_exception(line: &[u8]) -> bool {
 fn of_prefix(line: &[u8]) -> Option<LogSeverity> {
     let starts_with = |start: &str| line.starts_with(start.as_bytes());
     match line {
-        [character, b'0' | b'1', b'0'..=b'9', b'0'..=b'3', b'0'..=b'9', b' ', _, _, b':', ..] => {
-            let levels = [
-                (b'I', LogSeverity::Info),
-                (b'W', LogSeverity::Warn),
-                (b'E', LogSeverity::Error),
-                (b'F', LogSeverity::Fatal),
-            ];
-            levels.into_iter().find(|(known, _)| known == character).map(|(_, level)| level)
-        }
+        [letter, b'0' | b'1', b'0'..=b'9', b'0'..=b'3', b'0'..=b'9', b' ', _, _, b':', ..]
+        | [letter, b'2', b'0', _, _, b'0' | b'1', _, b'0'..=b'3', _, b' ', _, _, b':', ..] => of_letter(*letter),
         [b'<', ..] => LogSeverity::of_number(split_priority(line)?.0.into()),
         [b'1'..=b'9', ..] => of_redis(line),
         [b'T' | b'E' | b'U', ..] => {
@@ -108,6 +104,24 @@ fn of_prefix(line: &[u8]) -> Option<LogSeverity> {
         }
         _ => None,
     }
+}
+
+pub(super) fn of_letter(letter: u8) -> Option<LogSeverity> {
+    let levels = [LogSeverity::Debug, LogSeverity::Info, LogSeverity::Warn, LogSeverity::Error, LogSeverity::Fatal];
+    b"DIWEF".iter().position(|known| *known == letter).map(|at| levels[at])
+}
+
+/// Finds a Chinese, Japanese or Korean level that is in brackets, or the first word after the header.
+fn of_east_asian_word(line: &[u8]) -> Option<LogSeverity> {
+    let leading = Some(&line[..line.len().min(2 * LEADING_BYTES)]).filter(|leading| !leading.is_ascii())?;
+    (0..leading.len()).filter(|at| line[*at] >= 0xe0 && !is_inside_word(line, *at)).find_map(|start| {
+        let end = (start + 1..=line.len()).find(|at| !is_inside_word(line, *at))?;
+        let (level, before) = (LogSeverity::of_any_language(&line[start..end])?, &line[..start]);
+        let is_enclosed = [("[", "]"), ("【", "】")]
+            .iter()
+            .any(|(open, close)| before.ends_with(open.as_bytes()) && line[end..].starts_with(close.as_bytes()));
+        (is_enclosed || ends_header(before)).then_some(level)
+    })
 }
 
 /// Splits a line after a syslog priority such as `<165>`. Returns its severity and the rest.
@@ -346,6 +360,21 @@ mod tests {
         fn arbitrary_bytes_never_panic(line in proptest::collection::vec(any::<u8>(), 0..64), key in 0..PATTERNS.len()) {
             let _ = of_line(&line);
             let _ = leading_marker(&[&line, PATTERNS[key].as_bytes(), &line].concat());
+        }
+    }
+
+    #[test]
+    fn an_east_asian_level_is_a_word_of_its_own() {
+        for line in [
+            "严重: 无法连接",
+            "2026年12月21日 20:00:00 エラー 接続できません",
+            "订单【错误】超时",
+            "E20261221 20:00:00 x",
+        ] {
+            assert_eq!(of_line(line.as_bytes()), LogSeverity::Error, "{line}");
+        }
+        for line in ["错误率为零", "检查完成，错误：0"] {
+            assert_eq!(of_line(line.as_bytes()), LogSeverity::Unknown, "{line}");
         }
     }
 }
