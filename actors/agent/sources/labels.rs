@@ -51,12 +51,11 @@ impl Labeller {
         let (directory, name) = origin.rsplit_once('/').unwrap_or_default();
         // A date in the name would start a new stream every day.
         let root = if source.is_literal { name.to_owned() } else { names::stable(name) };
-        let service = root.split('.').find(|part| !part.is_empty()).unwrap_or("file");
-        // The first part of an address, as in `10.0.0.1.log`, says nothing.
-        let is_number = !source.is_literal && service.bytes().all(|byte| byte.is_ascii_digit());
-        let service = if is_number { root.strip_suffix(".log").unwrap_or(&root) } else { service };
+        let path = format!("{directory}/{root}");
+        let general = names::without_ids(&path);
+        let service = if source.is_literal { first_part(name).to_owned() } else { service_of(&general) };
         let normalizer = source.parsing.normalizer(Path::new(origin), now);
-        let mut labeller = Self::new(origin, normalizer, source.labels.clone(), service, host);
+        let mut labeller = Self::new(origin, normalizer, source.labels.clone(), &service, host);
         if source.is_literal {
             return labeller;
         }
@@ -66,7 +65,8 @@ impl Labeller {
             labeller.fields.push((SharedText::from_static("container_id"), id[..12].into()));
             labeller.add_label("container", container);
         } else if !["var/log/pods/", "var/log/containers/"].iter().any(|pods| origin.contains(pods)) {
-            labeller.add_label("filename", Some(format!("{directory}/{root}")));
+            labeller.fields.extend((general != path).then(|| (SharedText::from_static("file_path"), origin.into())));
+            labeller.add_label("filename", Some(general));
         }
         labeller
     }
@@ -105,6 +105,26 @@ impl Labeller {
         sink.report.counters.unreadable_records += 1;
         sink.report.warn_of_loss(format!("{}: a record is skipped, because {why}", self.name));
     }
+}
+
+fn first_part(name: &str) -> &str {
+    name.split('.').find(|part| !part.is_empty()).unwrap_or("file")
+}
+
+/// Returns the service of a path whose ids are `*`. If the file's name is only an id, a directory gives it.
+fn service_of(path: &str) -> String {
+    let of_level = |name: &str| match first_part(name) {
+        // The first part of an address, as in `10.0.0.1.log`, says nothing.
+        part if part.bytes().all(|byte| byte.is_ascii_digit()) => name.strip_suffix(".log").unwrap_or(name).to_owned(),
+        part if part.contains('*') => part
+            .split('*')
+            .map(|text| text.trim_matches(['-', '_']))
+            .filter(|text| !text.is_empty())
+            .collect::<Vec<_>>()
+            .join("-"),
+        part => part.to_owned(),
+    };
+    path.rsplit('/').map(of_level).find(|service| !service.is_empty()).unwrap_or_else(|| "file".to_owned())
 }
 
 fn pairs(labels: &[(String, String)]) -> impl Iterator<Item = (&str, &str)> {

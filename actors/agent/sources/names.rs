@@ -1,5 +1,18 @@
 //! The names that log rotation gives to files.
 
+use std::sync::LazyLock;
+
+use regex_automata::meta::Regex;
+
+/// UUIDs, dates with an optional time, Unix times, and long hexadecimal ids.
+static PASSING: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern = concat!(
+        r"(?i-u)[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{12,}|\d{10,}",
+        r"|20\d\d[-_./]?(?:0[1-9]|1[0-2])[-_./]?[0-3]\d(?:[-_/T][0-2]\d(?:[-_.:]?\d\d){0,2}(?:\.\d+)?(?:Z|\+\d\d:?\d\d)?)?",
+    );
+    Regex::new(pattern).expect("a valid pattern")
+});
+
 /// Endings that compressors and rotation tools add.
 const ENDINGS: [&str; 8] = [".gz", ".zst", ".xz", ".bz2", ".tmp", ".old", ".bak", ".backup"];
 /// A number after `-` or `_` must have this many digits to be a date. `worker-1.log` is not a rotated `worker.log`.
@@ -68,6 +81,20 @@ pub(super) fn stable(name: &str) -> String {
     };
     let steps = names.windows(2).take_while(is_passing).count();
     names.swap_remove(steps)
+}
+
+/// Replaces the dates and ids in a path with `*`. As labels, they would start a stream for every day or task.
+pub(super) fn without_ids(path: &str) -> String {
+    let (mut kept, mut from) = (String::new(), 0);
+    for id in PASSING.find_iter(path) {
+        // The last letters of a word may be hexadecimal digits.
+        let is_in_word = path[..id.start()].ends_with(char::is_alphabetic);
+        let letters = path[id.range()].bytes().take_while(|byte| is_in_word && byte.is_ascii_alphabetic()).count();
+        let is_number = path[id.start() + letters..id.end()].bytes().all(|byte| byte.is_ascii_digit());
+        kept.extend([&path[from..id.start() + if is_number { letters } else { 0 }], "*"]);
+        from = id.end();
+    }
+    kept + &path[from..]
 }
 
 /// Returns the counter in a rotated name, such as 2 for `app.log.2.gz`. A higher one usually means an older file.

@@ -81,6 +81,8 @@ fn labels_keep_the_numbers_that_tell_files_apart() {
         ("api.2026-01-21.log.gz", "api.log", "api"),
         ("job_1766833200.log", "job.log", "job"),
         ("node-12345678.log", "node-12345678.log", "node-12345678"),
+        ("runs/2025-11-03T10:00:00+00:00/task_0b8e6f1c-52a4-4d3e-9f70-1a2b3c4d5e6f.log", "runs/*/task_*.log", "task"),
+        ("shop/2025/11/03/9f86d081884c7d65.log", "shop/*/*.log", "shop"),
         ("web.log.3", "web.log", "web"),
         ("worker.2.log", "worker.2.log", "worker"),
     ];
