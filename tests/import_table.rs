@@ -37,6 +37,7 @@ const BASE: &[Rule] = &[
     ("versioned", ""),
     ("access", "class id limits matcher text"),
     ("time", "limits"),
+    ("words", ""),
     ("deletion", "id limits matcher time"),
     ("record", "label"),
     ("entry", "class id limits record versioned"),
@@ -49,11 +50,12 @@ const BASE: &[Rule] = &[
 
 /// The modules of `src/decode/`.
 const DECODE: &[Rule] = &[
-    ("encoding", ""),
+    ("legacy_encoding", ""),
+    ("encoding", "legacy_encoding"),
     ("lib", ""),
     ("json", "encoding"),
     ("normalize", "encoding json"),
-    ("reader", "encoding json normalize"),
+    ("reader", "encoding json legacy_encoding normalize"),
     ("protocol", "encoding json normalize reader"),
 ];
 

@@ -81,13 +81,10 @@ fn is_mostly_utf8(line: &[u8]) -> bool {
 fn is_clearly_utf8(line: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(line) else { return false };
     let mut others = text.chars().filter(|character| !character.is_ascii());
-    let has_accent = || {
-        line.windows(4).any(|bytes| {
-            bytes[0].is_ascii_alphabetic() && bytes[1] == 0xc3 && (bytes[3].is_ascii_lowercase() || bytes[3] == 0xc3)
-        })
-    };
+    let has_accent =
+        || line.windows(2).any(|bytes| bytes[0].is_ascii_alphanumeric() && matches!(bytes[1], 0xc2 | 0xc3));
     // Latin, Greek, Cyrillic and Arabic.
-    let is_letter = |character| matches!(u32::from(character), 0xc0..=0x17f | 0x386..=0x45f | 0x621..=0x64a);
+    let is_letter = |character| matches!(u32::from(character), 0xa0..=0x17f | 0x386..=0x45f | 0x621..=0x64a);
     others.clone().filter(|character| character.len_utf8() > 2).count() >= 2
         || (others.clone().count() >= 4 || has_accent()) && others.all(is_letter)
 }
@@ -171,7 +168,7 @@ impl LegacyDecoder {
         detector.feed(&self.sample, false);
         let is_reliable = self.evidence >= RELIABLE_BYTES;
         // A few accents fit many encodings, of which this is the most common.
-        let has_only_accents = !is_reliable && self.sample.windows(4).all(|bytes| non_ascii(bytes) < 3);
+        let has_only_accents = !is_reliable && self.sample.windows(3).all(|bytes| non_ascii(bytes) < 3);
         let encoding = if has_only_accents { WINDOWS_1252 } else { detector.guess(None, Utf8Detection::Deny) };
         if self.encoding.replace(encoding) != Some(encoding) {
             self.note(if is_reliable { EncodingNotice::Detected } else { EncodingNotice::Guessed }(encoding.name()));
@@ -203,10 +200,10 @@ mod tests {
             let text = lines.repeat(40);
             let bytes = Encoding::for_label(name.as_bytes()).unwrap().encode(&text).0;
             assert_eq!(decoded(Some(name), &bytes, 7), (text.clone(), Vec::new()));
-            let mixed = [&bytes, "这是另一个程序\nGröße\nошибка".as_bytes()].concat();
+            let mixed = [&bytes, "这是另一个程序\ncafé\n25°C\nошибка".as_bytes()].concat();
             assert_eq!(
                 decoded(None, &mixed, usize::MAX),
-                (format!("{text}这是另一个程序\nGröße\nошибка"), vec![EncodingNotice::Detected(name)])
+                (format!("{text}这是另一个程序\ncafé\n25°C\nошибка"), vec![EncodingNotice::Detected(name)])
             );
         }
     }

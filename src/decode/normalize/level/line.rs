@@ -120,7 +120,10 @@ fn of_east_asian_word(line: &[u8]) -> Option<LogSeverity> {
         let is_enclosed = [("[", "]"), ("【", "】")]
             .iter()
             .any(|(open, close)| before.ends_with(open.as_bytes()) && line[end..].starts_with(close.as_bytes()));
-        (is_enclosed || ends_header(before)).then_some(level)
+        let is_label = [":", "："].iter().any(|colon| line[end..].starts_with(colon.as_bytes()));
+        // Korean, from 0xea on, has spaces, so there the word may begin a sentence.
+        let is_column = line[start] < 0xea && before.trim_ascii_end().last().is_some_and(|last| *last != b':');
+        (is_enclosed || ends_header(before) && (is_label || is_column)).then_some(level)
     })
 }
 
@@ -367,13 +370,14 @@ mod tests {
     fn an_east_asian_level_is_a_word_of_its_own() {
         for line in [
             "严重: 无法连接",
+            "RuntimeException: 信息 不存在",
             "2026年12月21日 20:00:00 エラー 接続できません",
             "订单【错误】超时",
             "E20261221 20:00:00 x",
         ] {
             assert_eq!(of_line(line.as_bytes()), LogSeverity::Error, "{line}");
         }
-        for line in ["错误率为零", "检查完成，错误：0"] {
+        for line in ["错误率为零", "20:00:00 오류 없음", "检查完成，错误：0"] {
             assert_eq!(of_line(line.as_bytes()), LogSeverity::Unknown, "{line}");
         }
     }
