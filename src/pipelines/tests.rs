@@ -297,6 +297,7 @@ fn redaction_finds_keys_in_every_spelling_and_keeps_the_text_around_a_secret() {
         ("发送失败，收件人：zhang@example.com，订单88123", "发送失败，收件人：#，订单88123"),
         ("已向123@qq.com发送，张三@例子.中国。ann@example.jp様", "已向#发送，#。#様"),
         (r#"改密码：{"password": "x"} password=a，b"#, r##"改密码：#": "#"} password=#"##),
+        ("<NewPassword password='x'> </NewPassword> 密码=a，b", "<NewPassword password='#'> </NewPassword> 密码=#"),
         ("«иван1@почта.рф»", "«#»"),
         ("登录失败，密码：a1，请重试", "登录失败，密码：#，请重试"),
         (
@@ -348,6 +349,8 @@ fn json_gives_the_same_result_for_a_raw_and_a_split_record() {
         (r#"| json | msg="paid" | line_format "{{.req_user}} {{.status}}""#, Some("ann 200")),
         (r#"| json u="req.user", t="tags[1]", msg | u="ann" | line_format "{{.t}} {{.msg}}""#, Some("b paid")),
         (r#"| json u="req.user" | u="bob""#, None),
+        (r#"| decolorize | json | __error__="" | line_format "{{.msg}}""#, Some("paid")),
+        (r#"| decolorize | json |= "other""#, None),
         (r#"| json | absent="x""#, None),
         (r#"| app="other" | json"#, None),
     ] {
@@ -361,6 +364,8 @@ fn json_gives_the_same_result_for_a_raw_and_a_split_record() {
     let format = r#"{kind='logql', query='| json | line_format "is {{.status}}"'}"#;
     assert!(shown(&run_split(format, "paid", &fields[..1]))[0].ends_with("is 200 | status=200 message=paid"));
     assert!(shown(&run_split(format, "panic", &[("pid", "7")]))[0].ends_with("panic | pid=7"));
+    let other_key = r#"{kind='logql', query='| json s="status", m="text" | line_format "{{.s}} {{.m}}"'}"#;
+    assert_eq!(only_line(&run_split(other_key, "paid", &fields)), Some("paid"));
     let hide = r#"{kind='logql', query='| json | __error__="" | line_format "is {{.status}}" | drop msg'}"#;
     assert!(shown(&run_split(hide, "{user} paid", &fields[..1]))[0].ends_with("is 200 | status=200"));
     let plain = r#"{kind='redact', match='| json | __error__!=""', patterns=['1'], with='#'}"#;

@@ -8,30 +8,34 @@ use millpond_query::pipeline::{LabelOrigin, LogPipeline, PipelineInput, Processe
 use serde_json::{Map, Value};
 
 /// The record does not say which member its line was, so the line stands for each of these.
-const MESSAGE_KEYS: [&str; 2] = ["message", "msg"];
+const MESSAGE_KEYS: [&str; 3] = ["message", "msg", "log"];
 /// The fields that a line of plain text may have too.
-const ADDED_FIELDS: [&str; 6] = [LEVEL_FIELD, "stream", "pod", "node_name", "container_id", "file_path"];
+const ADDED_FIELDS: [&str; 8] =
+    [LEVEL_FIELD, "severity", "facility", "stream", "pod", "node_name", "container_id", "file_path"];
 
 pub(super) struct SplitQuery {
     before: LogPipeline,
     /// The parser, if it has paths.
     paths: Option<LogPipeline>,
     after: LogPipeline,
-    /// The templates of all `line_format` stages.
-    templates: String,
+    /// The labels that the `line_format` stages read, if there are such stages.
+    formatted: Option<Vec<String>>,
 }
 
 /// Returns true if a record has fields that can be the members of a document.
 pub(super) fn has_members(input: &PipelineInput<'_>) -> bool {
-    input.metadata.iter().any(|(name, _)| !ADDED_FIELDS.contains(name))
+    // `send` and the agent make that member a label.
+    input.labels.get("level").is_some() || input.metadata.iter().any(|(name, _)| !ADDED_FIELDS.contains(name))
 }
 
 impl SplitQuery {
-    /// Returns `None` unless `| json` is the first stage that is not a filter.
+    /// Returns `None` unless `| json` is the first stage that is not a filter or `decolorize`.
     pub(super) fn new(stages: &[PipelineStage]) -> Result<Option<Self>, QueryError> {
         let at = stages
             .iter()
-            .take_while(|stage| matches!(stage, PipelineStage::Filter(_) | PipelineStage::Labels(_)))
+            .take_while(|stage| {
+                matches!(stage, PipelineStage::Filter(_) | PipelineStage::Labels(_) | PipelineStage::Decolorize)
+            })
             .count();
         let Some(PipelineStage::Json(paths)) = stages.get(at) else { return Ok(None) };
         let templates = stages
@@ -41,46 +45,56 @@ impl SplitQuery {
             paths: (!paths.is_empty()).then(|| LogPipeline::new(&stages[at..=at])).transpose()?,
             before: LogPipeline::new(&stages[..at])?,
             after: LogPipeline::new(&stages[at + 1..])?,
-            templates: templates.collect(),
+            formatted: templates.clone().next().map(|_| templates.flat_map(labels_of).collect()),
         }))
     }
 
     /// Like [`LogPipeline::process`]. Returns `None` if a filter before the parser drops the record.
     pub(super) fn process<'a>(&'a self, input: &PipelineInput<'a>, record: &mut ProcessedRecord<'a>) -> Option<bool> {
         self.before.process(input.timestamp, record).then_some(())?;
+        let message = record.line.clone();
+        self.after.leading_line_filters().matches(message.as_bytes()).then_some(())?;
         let aliases: Vec<_> = MESSAGE_KEYS.into_iter().filter(|key| record.fields.get(key).is_none()).collect();
         match &self.paths {
             Some(paths) => {
-                let line = document(input, &aliases).to_string();
+                let line = document(&PipelineInput { line: &message, ..*input }, &aliases).to_string();
                 let found = paths.run(&PipelineInput { line: &line, ..*input });
                 for (name, value) in found.iter().flat_map(|found| found.fields.with_origin(LabelOrigin::Parsed)) {
                     record.fields.set(name.to_owned(), value.to_owned(), LabelOrigin::Parsed);
                 }
             }
-            None => aliases.iter().for_each(|key| record.fields.set(*key, input.line, LabelOrigin::Parsed)),
+            None => aliases.iter().for_each(|key| record.fields.set(*key, message.clone(), LabelOrigin::Parsed)),
         }
-        let is_formatted = self.templates.is_empty() || self.formats_a_member(&record.fields);
+        let is_formatted = self.formatted.as_ref().is_none_or(|names| are_members(names, &record.fields));
         let passes = self.after.process(input.timestamp, record);
-        // The line may be plain text, which a template without its values would destroy.
-        if !is_formatted && !record.line.contains(input.line) {
-            record.line = input.line.into();
+        // The line may be plain text, or a member with another name. A template without its values would destroy it.
+        if !is_formatted && !record.line.contains(&*message) {
+            record.line = message.clone();
         }
         // As after `| json` on the whole document, a message that left the line stays in one field, unless a stage changed that.
-        let is_changed = aliases.iter().any(|key| record.fields.get(key) != Some(input.line));
-        let mut is_stored = is_changed || record.line.contains(input.line);
+        let is_changed = aliases.iter().any(|key| record.fields.get(key) != Some(&message));
+        let mut is_stored = is_changed || record.line.contains(&*message);
         for key in aliases.into_iter().filter(|_| self.paths.is_none()) {
-            if record.fields.get(key) == Some(input.line) && std::mem::replace(&mut is_stored, true) {
+            if record.fields.get(key) == Some(&message) && std::mem::replace(&mut is_stored, true) {
                 record.fields.remove(key);
             }
         }
         Some(passes)
     }
+}
 
-    fn formats_a_member(&self, fields: &RecordLabels<'_>) -> bool {
-        let mut members =
-            fields.iter().filter(|(name, _, origin)| *origin != LabelOrigin::Stream && !ADDED_FIELDS.contains(name));
-        members.any(|(name, ..)| self.templates.contains(&format!(".{name}")))
-    }
+/// Returns the words that follow a dot in the actions of a template.
+fn labels_of(template: &str) -> impl Iterator<Item = String> {
+    let actions = template.split("{{").skip(1).filter_map(|action| action.split("}}").next());
+    let words = actions.flat_map(|action| action.split([' ', '(', ')', '|']));
+    words.filter_map(|word| word.strip_prefix('.').map(str::to_owned))
+}
+
+/// Returns true if a record has all of these labels, and one of them is from a document.
+fn are_members(names: &[String], fields: &RecordLabels<'_>) -> bool {
+    let is_member =
+        |name: &String| fields.origin(name) != Some(LabelOrigin::Stream) && !ADDED_FIELDS.contains(&name.as_str());
+    names.iter().all(|name| fields.get(name).is_some()) && names.iter().any(is_member)
 }
 
 /// Rebuilds the document. A name with dots may have been one key or several, so it becomes both.

@@ -94,8 +94,13 @@ impl SecretKeys {
     }
 
     pub(super) fn find(&self, text: &[u8], spans: &mut Vec<Range<usize>>) {
-        let mut covered = 0;
+        // The attributes of an element come before its content, and may have keys too.
+        let (mut covered, mut content_end) = (0, 0);
         for key in self.words(text) {
+            if let Some(content) = (key.start >= content_end).then(|| element_content(text, &key)).flatten() {
+                content_end = content.end;
+                spans.extend(Some(content).filter(|content| !text[content.clone()].trim_ascii().is_empty()));
+            }
             // A value may end with the next key, as in `secret: {"secret": "x"}`.
             if let Some(value) =
                 (key.end + run_length(&text[key.end..], |byte| is_in_name(byte) || b"\\\"':".contains(byte)) >= covered)
@@ -125,8 +130,9 @@ enum BareValue {
     Encoded,
 }
 
-/// Returns the text of the XML element with this name, which may have a namespace and attributes.
-fn element_content(text: &[u8], name: Range<usize>) -> Option<Range<usize>> {
+/// Returns the text of the XML element whose name has this key. It may have a namespace and attributes.
+fn element_content(text: &[u8], key: &Range<usize>) -> Option<Range<usize>> {
+    let name = key.start..key.end + run_length(&text[key.end..], is_in_name);
     let prefix = text[..name.start]
         .iter()
         .rev()
@@ -151,9 +157,6 @@ fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
         key.start - text[..key.start].iter().rev().take(FILLER_BYTES_MAX).take_while(|byte| is_in_name(byte)).count();
     let name_end = key.end + run_length(&text[key.end..], is_in_name);
     let (before, name) = (text[..name_start].last(), text[name_start..name_end].to_ascii_lowercase());
-    if let Some(content) = element_content(text, name_start..name_end) {
-        return Some(content);
-    }
     let closed = skip(text, skip(text, name_end, &QUOTES), &[b"]", b"%5D"]);
     let spaced = skip(text, closed, &[b" "]);
     let is_flag = name.starts_with(b"--") && spaced > closed && text.get(spaced) != Some(&b'-');
@@ -181,7 +184,7 @@ fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
         [b'%', ..] => BareValue::Encoded,
         b":" if is_quoted => BareValue::Json,
         _ if name.ends_with(b"authorization") || name.ends_with(b"cookie") => BareValue::Line,
-        _ if !name.is_ascii() || !separator.is_ascii() => BareValue::Clause,
+        _ if !separator.is_ascii() => BareValue::Clause,
         _ => BareValue::Word,
     };
     Some(start..end_of_bare(text, start, kind))

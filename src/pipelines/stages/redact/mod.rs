@@ -136,6 +136,12 @@ impl RedactStage {
         }
     }
 
+    fn is_exempt(&self, name: &[u8]) -> bool {
+        self.exempt.iter().any(|exempt| {
+            exempt.as_bytes() == name || name.is_ascii() && label_name(&String::from_utf8_lossy(name)) == **exempt
+        })
+    }
+
     fn is_secret_name(&self, name: &[u8]) -> bool {
         self.keys.as_ref().is_some_and(|keys| keys.is_in_name(name))
     }
@@ -148,20 +154,16 @@ impl RedactStage {
         let labels = record.labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         let is_edge =
             |at: Option<usize>| at.and_then(|at| line.get(at)).is_none_or(|byte| !byte.is_ascii_alphanumeric());
-        for (_, value) in fields
-            .chain(labels)
-            .filter(|(name, value)| !value.is_empty() && !known.contains(value) && keys.is_in_name(name))
-        {
+        for (_, value) in fields.chain(labels).filter(|(name, value)| {
+            !value.is_empty() && !known.contains(value) && keys.is_in_name(name) && !self.is_exempt(name)
+        }) {
             let found = memmem::find_iter(line, value).map(|at| at..at + value.len());
             spans.extend(found.filter(|span| is_edge(span.start.checked_sub(1)) && is_edge(Some(span.end))));
         }
     }
 
     fn redact_value(&self, name: &[u8], value: &[u8], known: &BTreeSet<&[u8]>) -> Option<String> {
-        let is_named = |exempt: &String| {
-            exempt.as_bytes() == name || name.is_ascii() && label_name(&String::from_utf8_lossy(name)) == **exempt
-        };
-        if self.exempt.iter().any(is_named) {
+        if self.is_exempt(name) {
             return None;
         }
         let is_level = || {
