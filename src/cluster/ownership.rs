@@ -97,8 +97,13 @@ impl StoreClaim {
         let is_own =
             |found: &Marker| after.is_some_and(|own| *found == own.marker || found.sequence < own.marker.sequence);
         let is_anchor = |found: &Marker| [before, after].iter().flatten().any(|own| own.anchor == Some(found.sequence));
-        let is_newer =
-            |own: &Self| markers.iter().map(|found| found.sequence).max().is_some_and(|it| it < own.confirmed);
+        // A marker that was being written may have landed in a copy that was mounted meanwhile. The one before it is in the current
+        // store until the claim advances.
+        let is_pending = |found: &Marker| {
+            before == after && before.is_some_and(|own| *found == own.marker && found.sequence > own.confirmed)
+        };
+        let newest = markers.iter().filter(|found| !is_pending(found)).map(|found| found.sequence).max();
+        let is_newer = |own: &Self| newest.is_some_and(|newest| newest < own.confirmed);
         match after {
             _ if millpond_base::mutant!(OwnershipUnchecked) => Ok(()),
             Some(claim) if claim.owner != name => Err(NotOwned::OtherName(claim.owner.clone())),
@@ -162,6 +167,15 @@ mod tests {
     fn check(claim: &StoreClaim, stored: &[&StoreClaim]) -> Result<(), NotOwned> {
         let listed = stored.iter().map(|claim| Marker::parse(&claim.marker.to_string()).unwrap());
         StoreClaim::check([Some(claim); 2], "logs", &listed.collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn a_marker_that_lands_in_an_older_copy_does_not_make_it_current() {
+        let first = StoreClaim::first("logs", 1);
+        let confirmed = StoreClaim { confirmed: 2, ..first.next(2) };
+        let pending = confirmed.next(3);
+        assert_eq!(check(&pending, &[&first, &confirmed, &pending]), Ok(()));
+        assert_eq!(check(&pending, &[&first, &pending]), Err(NotOwned::Outdated));
     }
 
     #[test]
