@@ -140,8 +140,8 @@ class Node:
 
     def settle(self, seconds=3):
         """Waits for compactions to end."""
-        before = -1
-        while self.cpu_seconds() - before > seconds / 15:
+        before = -math.inf
+        while self.cpu_seconds() - before > 0.1 + seconds / 30:
             before = self.cpu_seconds()
             time.sleep(seconds)
 
