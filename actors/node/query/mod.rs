@@ -302,6 +302,8 @@ impl QueryAdmission {
                         return outcome;
                     }
                 }
+                // The cancelled reads of a pass that did not fit still hold their memory, which would fail the next pass too.
+                results.held.wait_until_alone().await;
                 // The count would tell a restricted caller about streams that it may not read.
                 if !is_restricted {
                     self.context().metrics.of::<metrics::QueryMetrics>().extra_passes.inc();

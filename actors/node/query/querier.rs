@@ -59,7 +59,7 @@ pub(super) struct GatheredResults {
     gather: ResultMerger,
     /// Whether the last pass fitted in memory.
     outcome: Result<(), QueryError>,
-    held: QueryMemory,
+    pub(super) held: QueryMemory,
     queued: Duration,
     since: Instant,
     gather_time: Duration,

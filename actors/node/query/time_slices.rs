@@ -407,6 +407,14 @@ impl QueryMemory {
         &self.handle
     }
 
+    /// Waits until the query has no other reservation, for at most `QUERY_MEMORY_WAIT`.
+    pub(super) async fn wait_until_alone(&self) {
+        let deadline = Instant::now() + limits::QUERY_MEMORY_WAIT;
+        while self.handle.reserved_bytes() > self.bytes as u64 && Instant::now() < deadline {
+            tokio::time::sleep(limits::SCAN_PAUSE_AFTER).await;
+        }
+    }
+
     /// Merges another reservation into this one.
     pub(super) fn merge(&mut self, mut other: Self) {
         self.bytes += std::mem::take(&mut other.bytes);

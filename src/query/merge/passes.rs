@@ -95,6 +95,11 @@ impl PassPlanner {
 
     /// Returns false if the partition is too small to be the cause of a failure.
     pub(super) fn narrow(&mut self) -> bool {
+        // Bounds only save passes, so a query without room for them does without.
+        if self.is_sampling {
+            *self = Self::new(true);
+            return true;
+        }
         (self.width, self.width_max) = (self.width / NARROWING, self.width / 2);
         self.width >= HASHES / PARTITIONS_MAX
     }

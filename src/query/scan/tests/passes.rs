@@ -26,7 +26,11 @@ fn queries(text: &str) -> [Query; 2] {
 
 /// Returns the result and the number of passes.
 fn run(shards: &[ShardFixture], query: &Query, limits: MergeLimits) -> (Result<QueryResult, QueryError>, usize) {
-    let (mut merger, mut passes) = (ResultMerger::with_limits(query.clone(), Some("t"), limits), 1);
+    finish(shards, ResultMerger::with_limits(query.clone(), Some("t"), limits))
+}
+
+fn finish(shards: &[ShardFixture], mut merger: ResultMerger) -> (Result<QueryResult, QueryError>, usize) {
+    let mut passes = 1;
     loop {
         let outcome = merger.requests().iter().enumerate().try_for_each(|(number, request)| {
             shards.iter().try_for_each(|shard| {
@@ -115,6 +119,16 @@ fn a_sample_saves_a_top_list_one_pass_and_a_misleading_one_changes_no_result() {
         let exact = run(&shards, &query, MergeLimits::default()).0.unwrap();
         assert_eq!((found.unwrap().data, passes), (exact.data, expected_passes), "{leader_at} {others_at}");
     }
+}
+
+#[test]
+fn a_top_list_goes_on_without_bounds_if_its_sample_runs_out_of_memory() {
+    let (shards, [query, _]) = (shards(), queries("topk(5, sum by (user) (COUNT))"));
+    let mut merger = ResultMerger::with_limits(query.clone(), Some("t"), SMALL);
+    for _ in 0..2 {
+        assert_eq!(merger.end_pass(Err(QueryError::Memory { max: SMALL.bytes })), Ok(true));
+    }
+    assert_eq!(finish(&shards, merger).0.unwrap().data, run(&shards, &query, MergeLimits::default()).0.unwrap().data);
 }
 
 #[test]
