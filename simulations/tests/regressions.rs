@@ -293,6 +293,14 @@ fn a_purge_finishes_although_the_metadata_group_pins_an_old_wal_file() {
     assert_plan_detects("purge-leaves-pinned-file");
 }
 
+/// Bug (seed 12945395): a delete request stayed in `purging`. An idle shard's entries without records pinned a follower's WAL file.
+///
+/// Fix: leaders seal such entries while a request is purging.
+#[test]
+fn a_purge_finishes_although_entries_without_records_pin_a_followers_wal_file() {
+    assert_plan_passes("follower-pinned-without-records.json");
+}
+
 /// Few seeds leave a follower's log ending at the trim point.
 #[test]
 fn a_wrong_term_at_the_trim_point_is_detected() {

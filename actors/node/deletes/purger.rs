@@ -6,6 +6,7 @@ use millpond_api::replicas::ReplicaPhase;
 use millpond_core::id::{RaftIndex, ShardId};
 use tokio::sync::oneshot;
 
+use crate::context::messages::ReplicaMessage;
 use crate::context::state::StageTarget;
 use crate::maintenance::job::{Job, JobError, Worker};
 use crate::shards::wal_writer::WalWriterMessage;
@@ -28,7 +29,22 @@ impl Job for Purger {
                 progress.purged = target.version;
             }
         }
+        if !target.is_empty() {
+            seal_empty_heads(worker);
+        }
         false
+    }
+}
+
+/// Entries that added no record, such as retries, may pin an old WAL file on a follower. Only the leader can seal them, and an empty
+/// head never reaches an age or a size.
+fn seal_empty_heads(worker: &Worker) {
+    let (shards, node) = (worker.context().state.shards(), worker.context().env.node);
+    let statuses = (0..shards.count()).filter_map(|shard| shards.status(ShardId(shard)));
+    let due = statuses.filter(|it| it.leader == Some(node) && it.head_bytes == 0 && it.applied > it.sealed);
+    for replica in due.filter_map(|status| shards.replica(status.shard)) {
+        // The next run asks again.
+        let _ = replica.cast(ReplicaMessage::Seal { force_trim: false });
     }
 }
 
