@@ -102,6 +102,24 @@ static IS_NAME_BYTE: [bool; 256] = {
 /// Converts a key to a label name. Replaces each character other than ASCII letters, digits and `_` with `_`, and prefixes a leading digit
 /// with `_`.
 pub fn label_name(key: &str) -> Cow<'_, str> {
+    name_with(key, |character| character.is_ascii_alphanumeric())
+}
+
+/// Like [`label_name`], but keeps the characters of all languages. The label name of the result is that of `key`.
+pub fn field_name(key: &str) -> Cow<'_, str> {
+    name_with(key, is_field_name_char)
+}
+
+/// Beyond ASCII, only spaces and the punctuation of sentences end a name. So `金额（元）` is one.
+pub fn is_field_name_char(character: char) -> bool {
+    if character.is_ascii() {
+        return character.is_ascii_alphanumeric() || character == '_';
+    }
+    !character.is_whitespace() && !character.is_control() && !"，。；：！？“”".contains(character)
+}
+
+#[inline]
+fn name_with(key: &str, is_kept: impl Fn(char) -> bool) -> Cow<'_, str> {
     if key.is_empty() || is_label_name(key) {
         return Cow::Borrowed(key);
     }
@@ -109,8 +127,18 @@ pub fn label_name(key: &str) -> Cow<'_, str> {
     if key.starts_with(|first: char| first.is_ascii_digit()) {
         name.push('_');
     }
-    push_label_name(&mut name, key);
+    name.extend(key.chars().map(|character| if is_kept(character) { character } else { '_' }));
     Cow::Owned(name)
+}
+
+/// Precedes the number that ingest appends to a stored field whose [`label_name`] is taken, but whose [`field_name`] is not.
+pub const NUMBER_MARK: char = '‿';
+
+/// Returns a stored field's name without that number.
+#[inline]
+pub fn sent_name(stored: &str) -> &str {
+    let stem = stored.trim_end_matches(|last: char| last.is_ascii_digit() || last == NUMBER_MARK);
+    stored[stem.len()..].find(NUMBER_MARK).filter(|_| !stem.is_ascii()).map_or(stored, |at| &stored[..stem.len() + at])
 }
 
 /// Appends `key` to a label name, replacing invalid characters. A leading digit is kept as it is.

@@ -1,7 +1,7 @@
 //! Where words end outside ASCII: at punctuation, and where a script that puts spaces between words meets one that does not.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Script {
+pub enum Script {
     /// Latin, Cyrillic, Arabic and most others, and digits.
     Spaced,
     /// Chinese, Japanese and the scripts of South-East Asia. Also Korean, whose particles follow a foreign word directly.
@@ -9,11 +9,11 @@ enum Script {
 }
 
 /// Returns `None` for a character that separates words.
-fn script(character: char) -> Option<Script> {
+pub fn script(character: char) -> Option<Script> {
     match u32::from(character) {
         ..0x80 => character.is_ascii_alphanumeric().then_some(Script::Spaced),
-        // Joiners, and the apostrophe of typeset text.
-        0x200c | 0x200d | 0x2019 => Some(Script::Spaced),
+        // The `µ` of units, joiners, and the apostrophe of typeset text.
+        0xb5 | 0x200c | 0x200d | 0x2019 => Some(Script::Spaced),
         0x80..=0xbf | 0x60c | 0x61b | 0x61f | 0x964 | 0x2000..=0x2bff => None,
         0x3000..=0x3004 | 0x3008..=0x3020 | 0x30fb | 0xfe10..=0xfe6f => None,
         0xff00..=0xff0f | 0xff1a..=0xff20 | 0xff3b..=0xff40 | 0xff5b..=0xff65 => None,
