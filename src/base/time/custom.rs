@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use jiff::fmt::strtime::{self, BrokenDownTime};
 
-use super::formats::{TimestampParts, ZoneSpec};
+use super::formats::{TimestampParser, TimestampParts, ZoneSpec};
 
 /// A format that gives at least the month, the day and the hour.
 #[derive(Clone, Debug)]
@@ -50,6 +50,16 @@ impl TimeFormat {
             zone: read.offset().map_or(ZoneSpec::Absent, |offset| ZoneSpec::Offset(offset.seconds().into())),
             ..TimestampParts::default()
         };
+        // A zone that the text gives counts even if the format does not name it, or spells it out.
+        let written = &text[..length];
+        let bare = [&b"Z"[..], b" UTC", b" GMT"].iter().find_map(|utc| written.strip_suffix(*utc)).unwrap_or(written);
+        if read.offset().is_none() && bare.last().is_some_and(u8::is_ascii_alphanumeric) {
+            let mut rest = TimestampParser(&text[bare.len()..]);
+            let nanos = read.subsec_nanosecond().map_or_else(|| rest.fraction(), i64::from);
+            if let zone @ (ZoneSpec::Offset(_) | ZoneSpec::Name(_)) = rest.zone(&parts) {
+                return Some((TimestampParts { nanos, zone, ..parts }, text.len() - rest.0.len()));
+            }
+        }
         Some((parts, length))
     }
 }

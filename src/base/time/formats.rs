@@ -4,6 +4,7 @@
 //!   2026-12-21T20:00:00.123456789+01:00   2026-12-21 20:00:00,123   2026/12/21 20:00:00   20261221T200000Z
 //!   21/Dec/2026:20:00:00 +0100            21-Dec-2026 20:00:00.123  21.12.2026 20:00:00   12/21/2026 8:00:00 PM
 //!   Mon, 21 Dec 2026 20:00:00 GMT         Mon Dec 21 20:00:00 CET 2026                    Dec 21 20:00:00
+//!   2026-355T20:00:00                     Dec-21-26 20:00:00        12-21 20:00:00.123    déc. 21 20:00:00
 //! ```
 //!
 //! A timestamp without a year is assumed to be within the last twelve months. One without a zone uses the configured zone. If that puts it
@@ -18,6 +19,22 @@ use crate::limits::TIMESTAMP_AHEAD_MAX;
 /// The three-letter month abbreviations.
 pub const MONTHS: [&[u8; 3]; 12] =
     [b"jan", b"feb", b"mar", b"apr", b"may", b"jun", b"jul", b"aug", b"sep", b"oct", b"nov", b"dec"];
+/// The French, German, Spanish, Italian, Portuguese and Dutch abbreviations that differ from the English ones. `gen`, `set` and `out` are
+/// left out, because they start ordinary lines.
+const OTHER_MONTHS: [&[&str]; 12] = [
+    &["janv", "ene"],
+    &["févr", "fev"],
+    &["mars", "mär", "mrt"],
+    &["avr", "avril", "abr"],
+    &["mai", "mag", "mei"],
+    &["juin", "giu"],
+    &["juil", "lug"],
+    &["août", "ago"],
+    &[],
+    &["okt", "ott"],
+    &[],
+    &["déc", "dez", "dic"],
+];
 const WEEKDAYS: [&[u8; 3]; 7] = [b"mon", b"tue", b"wed", b"thu", b"fri", b"sat", b"sun"];
 
 /// The current time and default time zone, used to complete partial timestamps.
@@ -255,24 +272,51 @@ impl<'a> TimestampParser<'a> {
 
     /// Consumes an abbreviated or full name and returns its index in `names`.
     fn one_of(&mut self, names: &[&[u8; 3]]) -> Option<i64> {
-        let before = self.0;
-        let word = self.word();
-        let at = names.iter().position(|name| word.len() >= 3 && word[..3].eq_ignore_ascii_case(*name));
+        // Setting this bit turns a letter to lower case, and nothing else into a letter.
+        let start = self.0.first_chunk::<3>()?.map(|byte| byte | 0x20);
+        let at = names.iter().position(|name| **name == start)?;
         // Reject words such as "Decoding" and "Sundry" that merely start like a month or weekday.
-        let found = at.filter(|_| word.len() == 3 || is_full_name(word));
-        if found.is_none() {
-            self.0 = before;
-        }
-        found.and_then(|at| i64::try_from(at).ok())
+        let word = Some(self.peek_word()).filter(|word| word.len() == 3 || is_full_name(word))?;
+        self.0 = &self.0[word.len()..];
+        i64::try_from(at).ok()
+    }
+
+    /// Consumes the name of a month, and returns its number.
+    fn month(&mut self) -> Option<i64> {
+        self.one_of(&MONTHS).map(|at| at + 1).or_else(|| {
+            let length = self.0.iter().take(6).position(|byte| byte.is_ascii() && !byte.is_ascii_alphabetic())?;
+            let (word, rest) = self.0.split_at(length);
+            (length >= 3 && rest.iter().take(4).any(u8::is_ascii_digit)).then_some(())?;
+            let is_word = |name: &&str| word.eq_ignore_ascii_case(name.as_bytes());
+            let (month, _) = (1..).zip(OTHER_MONTHS).find(|(_, names)| names.iter().any(is_word))?;
+            self.0 = rest;
+            Some(month)
+        })
     }
 
     fn parts(&mut self) -> Option<TimestampParts> {
+        // Most lines start like this, so the general rules below are skipped for them.
+        if let Some((prefix, rest)) = self.0.split_first_chunk::<19>()
+            && let [_, _, _, _, b'-', _, _, b'-', _, _, b'T' | b' ', _, _, b':', _, _, b':', _, _] = prefix
+            && let [Some(century), Some(year), Some(month), Some(day), Some(hour), Some(minute), Some(second)] =
+                [0, 2, 5, 8, 11, 14, 17].map(|at| decimal(&prefix[at..at + 2]))
+        {
+            self.0 = rest;
+            let date = TimestampParts { year: Some(century * 100 + year), month, day, ..TimestampParts::default() };
+            return self.after_seconds(date, (hour, minute, second), None);
+        }
         let first = self.0.first()?;
         let digits = self.0.iter().take(4).take_while(|byte| byte.is_ascii_digit()).count();
         if matches!(self.0[digits..], [0x80..=0xff, ..] | [b'.', b' ', ..]) {
             return self.east_asian_date();
         }
-        if first.is_ascii_digit() { self.starting_with_number() } else { self.starting_with_name() }
+        if first.is_ascii_digit() {
+            self.starting_with_number()
+        } else if first.is_ascii_alphabetic() {
+            self.starting_with_name()
+        } else {
+            None
+        }
     }
 
     /// Parses a timestamp that starts with a number.
@@ -281,21 +325,33 @@ impl<'a> TimestampParser<'a> {
         match digits {
             8 => {
                 let (year, month, day) = (first / 10_000, first / 100 % 100, first % 100);
-                self.eat(b'T').or_else(|| self.eat(b' ')).or_else(|| self.eat(b'-'))?;
+                self.0 = match self.0 {
+                    [b'T' | b' ' | b'-', rest @ ..] => rest,
+                    // Otherwise it is a decimal number.
+                    [b'.', rest @ ..] if year / 100 == 20 && days_since_epoch(year, month, day).is_some() => rest,
+                    _ => return None,
+                };
                 self.clock(TimestampParts { year: Some(year), month, day, ..TimestampParts::default() })
             }
             4 => self.year_first(first),
-            1 | 2 => self.day_or_month_first(first),
+            1 | 2 => self.day_or_month_first(first, digits),
             _ => None,
         }
     }
 
     fn year_first(&mut self, year: i64) -> Option<TimestampParts> {
-        let separator = *self.0.first().filter(|byte| b"-/. ".contains(byte))?;
+        if let [b'-', d2, d1, d0, b'T', ref rest @ ..] = *self.0 {
+            let days = days_since_epoch(year, 1, 1)? + decimal(&[d2, d1, d0])? - 1;
+            let (_, date) = Some(civil_from_seconds(days * DAY)).filter(|(found, _)| *found == year)?;
+            let (month, day) = (date.month().into(), date.day().into());
+            self.0 = rest;
+            return self.clock(TimestampParts { year: Some(year), month, day, ..TimestampParts::default() });
+        }
+        let separator = *self.0.first().filter(|byte| b"-/.: ".contains(byte))?;
         self.eat(separator)?;
-        let month = match self.one_of(&MONTHS) {
-            Some(month) => month + 1,
-            None => self.number(2).filter(|_| separator != b' ')?.0,
+        let month = match self.number(2) {
+            Some((month, _)) => (separator != b' ').then_some(month)?,
+            None => self.month()?,
         };
         self.eat(separator)?;
         self.skip(b' ');
@@ -304,26 +360,36 @@ impl<'a> TimestampParser<'a> {
             [b' ', b'-', b' ', rest @ ..]
             | [b' ', b' ', rest @ ..]
             | [b'T' | b't' | b' ' | b'_' | b'\t', rest @ ..] => rest,
+            // Without the seconds, it is the offset of a date.
+            [b'-', _, _, b':', _, _, b':', ..] => &self.0[1..],
             _ => return None,
         };
         self.clock(TimestampParts { year: Some(year), month, day, ..TimestampParts::default() })
     }
 
-    fn day_or_month_first(&mut self, first: i64) -> Option<TimestampParts> {
+    fn day_or_month_first(&mut self, first: i64, digits: usize) -> Option<TimestampParts> {
         let separator = *self.0.first().filter(|byte| b"-/. ".contains(byte))?;
         self.eat(separator)?;
-        if let Some(month) = self.one_of(&MONTHS) {
+        if let Some(month) = self.month() {
+            if separator != b'.' {
+                self.skip(b'.');
+            }
             self.eat(separator)?;
             let (year, 4) = self.number(4)? else { return None };
             self.eat(b':').or_else(|| self.eat(b' '))?;
-            return self.clock(TimestampParts {
-                year: Some(year),
-                month: month + 1,
-                day: first,
-                ..TimestampParts::default()
-            });
+            return self.clock(TimestampParts { year: Some(year), month, day: first, ..TimestampParts::default() });
         }
-        let (second, _) = self.number(2)?;
+        let (second, second_digits) = self.number(2)?;
+        if let [b' ', _, _, b':', _, _, b':', _, _, after @ ..] = self.0 {
+            // `03/10` and `12.05` also count and measure, so a date without a year must be padded and possible.
+            let is_possible = (1..=12).contains(&first.min(second)) && first.max(second) <= 31;
+            (is_possible && digits + second_digits == 4 && separator != b' ').then_some(())?;
+            // Android's logcat shortens an ISO date.
+            let is_iso = separator == b'-' && first <= 12 && after.starts_with(b".");
+            let (day, month) = if is_iso { (second, first) } else { (first, second) };
+            self.skip(b' ');
+            return self.clock(TimestampParts { month, day, is_unordered: !is_iso, ..TimestampParts::default() });
+        }
         self.eat(separator)?;
         let year = match self.number(4)? {
             (year, 4) => year,
@@ -334,6 +400,7 @@ impl<'a> TimestampParser<'a> {
         };
         self.skip(b',');
         self.eat(b' ')?;
+        self.0 = self.0.strip_prefix(b"- ").unwrap_or(self.0);
         // In a date such as `01.02.2026` the day comes first, unless the second number is too large for a month.
         let is_unordered = separator != b'.' || second > 12;
         self.clock(TimestampParts {
@@ -345,7 +412,7 @@ impl<'a> TimestampParser<'a> {
         })
     }
 
-    /// Parses a timestamp that starts with a weekday or month name.
+    /// Parses a timestamp that starts with the name of a weekday, a month or, as in Monit, a zone.
     fn starting_with_name(&mut self) -> Option<TimestampParts> {
         if self.one_of(&WEEKDAYS).is_some() {
             self.skip(b',');
@@ -354,8 +421,26 @@ impl<'a> TimestampParser<'a> {
                 return self.starting_with_number();
             }
         }
-        let month = self.one_of(&MONTHS)? + 1;
-        self.after_month(month)
+        let Some(month) = self.month() else {
+            let name = Some(self.word()).filter(|name| matches!(name, [_, _, .., b'A'..=b'Z']))?;
+            self.eat(b' ')?;
+            let month = self.month()?;
+            let zone = ZoneSpec::Name(candidate_offsets(name)?);
+            return self.after_month(month).map(|parts| TimestampParts { zone, ..parts });
+        };
+        if self.eat(b'-').is_none() {
+            self.skip(b'.');
+            return self.after_month(month);
+        }
+        let (day, _) = self.number(2)?;
+        self.eat(b'-')?;
+        let year = match self.number(4)? {
+            (year, 4) => year,
+            (year, 2) => 2000 + year,
+            _ => return None,
+        };
+        self.eat(b' ')?;
+        self.clock(TimestampParts { year: Some(year), month, day, ..TimestampParts::default() })
     }
 
     pub(super) fn after_month(&mut self, month: i64) -> Option<TimestampParts> {
@@ -388,19 +473,29 @@ impl<'a> TimestampParser<'a> {
     /// Parses the time of day and the time zone.
     pub(super) fn clock(&mut self, date: TimestampParts) -> Option<TimestampParts> {
         let leading_half = self.east_asian_half().inspect(|_| self.skip(b' '));
-        let (mut hour, minute, second) = match self.number(6)? {
+        let time = match self.number(6)? {
             (hour, 1 | 2) if !self.0.starts_with(b":") => {
                 self.east_asian_minutes().map(|(minute, second)| (hour, minute, second))?
             }
             (compact, 6) => (compact / 10_000, compact / 100 % 100, compact % 100),
             (hour, 1 | 2) => {
                 self.eat(b':')?;
-                let (minute, 2) = self.number(2)? else { return None };
+                let (minute, _) = self.number(2).filter(|(_, digits)| *digits == 2 || self.0.starts_with(b":"))?;
                 let second = if self.eat(b':').is_some() { self.number(2)?.0 } else { 0 };
                 (hour, minute, second)
             }
             _ => return None,
         };
+        self.after_seconds(date, time, leading_half)
+    }
+
+    /// Parses the fraction, the half of the day and the time zone.
+    fn after_seconds(
+        &mut self,
+        date: TimestampParts,
+        (mut hour, minute, second): (i64, i64, i64),
+        leading_half: Option<bool>,
+    ) -> Option<TimestampParts> {
         let nanos = self.fraction();
         let half = self.meridiem();
         if half.is_none()
@@ -428,20 +523,17 @@ impl<'a> TimestampParser<'a> {
         })
     }
 
-    /// Parses a fractional second after a period, a comma or, if it has three digits, a colon.
-    fn fraction(&mut self) -> i64 {
-        let length = self.0.iter().skip(1).take_while(|byte| byte.is_ascii_digit()).count();
-        let is_one = match self.0.first() {
-            Some(b'.' | b',') => length > 0,
-            Some(b':') => length == 3,
-            _ => false,
+    /// Parses a fractional second after a period or a comma, or a number of milliseconds after a colon.
+    pub(super) fn fraction(&mut self) -> i64 {
+        let [mark, rest @ ..] = self.0 else { return 0 };
+        let (digits, rest) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_digit()).count());
+        let nanos = match (mark, digits.len(), rest) {
+            (b'.' | b',', 1.., _) => nanos_of(digits),
+            (b':', 3, _) | (b':', 1 | 2, [b' ' | b'|', ..]) => decimal(digits).map(|millis| millis * 1_000_000),
+            _ => return 0,
         };
-        if !is_one {
-            return 0;
-        }
-        let digits = &self.0[1..=length];
-        self.0 = &self.0[length + 1..];
-        nanos_of(digits).unwrap_or(0)
+        self.0 = rest;
+        nanos.unwrap_or(0)
     }
 
     /// Parses AM or PM. Returns true for PM.
@@ -450,7 +542,8 @@ impl<'a> TimestampParser<'a> {
         // Java and .NET write a narrow no-break space here since Unicode CLDR 42.
         self.0 = self.0.strip_prefix("\u{202f}".as_bytes()).unwrap_or(self.0);
         self.skip(b' ');
-        let half = match self.word() {
+        let word = if matches!(self.0, [_, b'm' | b'M', ..]) { self.word() } else { b"" };
+        let half = match word {
             word if word.eq_ignore_ascii_case(b"am") => Some(false),
             word if word.eq_ignore_ascii_case(b"pm") => Some(true),
             _ => None,
@@ -462,7 +555,11 @@ impl<'a> TimestampParser<'a> {
     }
 
     /// Parses a zone abbreviation, an offset, both, or a name such as `Europe/Berlin`.
-    fn zone(&mut self, time: &TimestampParts) -> ZoneSpec {
+    pub(super) fn zone(&mut self, time: &TimestampParts) -> ZoneSpec {
+        if self.0.starts_with(b"Z ") {
+            self.skip(b'Z');
+            return ZoneSpec::Offset(0);
+        }
         let before = self.0;
         let is_apart = self.eat(b' ').is_some();
         let name = self.word();

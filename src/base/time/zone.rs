@@ -58,6 +58,8 @@ const ABBREVIATIONS: [(&[u8], &[i64]); 44] = [
 
 /// Returns the offsets that an abbreviation can mean.
 pub(super) fn candidate_offsets(abbreviation: &[u8]) -> Option<&'static [i64]> {
+    // The word after a time is mostly a host or a message.
+    matches!(abbreviation, b"z" | [.., b'A'..=b'Z']).then_some(())?;
     ABBREVIATIONS.iter().find(|(known, _)| *known == abbreviation).map(|(_, offsets)| *offsets)
 }
 
