@@ -48,6 +48,16 @@ pub(super) fn split(row: &SharedText, separator: char, is_quoted: bool) -> Table
     cells
 }
 
+/// Splits a row at runs of spaces outside quotes.
+pub(super) fn split_words(row: &SharedText) -> impl Iterator<Item = SharedText> {
+    let mut is_in_quotes = false;
+    let words = row.as_str().split(move |character| {
+        is_in_quotes ^= character == '"';
+        character == ' ' && !is_in_quotes
+    });
+    words.filter(|word| !word.is_empty()).map(|word| text_in_body(row.buffer(), word.trim_matches('"')))
+}
+
 /// Scans a line that continues a quoted cell. Returns the number of cells that end in it and whether another is left open, or `None` if its
 /// first quote cannot close a cell.
 pub(super) fn continue_row(line: &SharedText, separator: char) -> Option<(usize, bool)> {

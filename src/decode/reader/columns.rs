@@ -1,9 +1,9 @@
 //! Detects table headers and converts rows into records.
 
 use millpond_base::record::SharedText;
-use millpond_base::time::{ParsedTime, TimestampDefaults};
+use millpond_base::time::{DefaultTimeZone, ParsedTime, TimestampDefaults};
 
-use super::cells::split;
+use super::cells::{split, split_words};
 use crate::normalize::{LogSeverity, MemberRole, RawRecord, role, time_of_value};
 
 const SEPARATORS: [char; 4] = ['|', ',', ';', '\t'];
@@ -23,7 +23,8 @@ pub(super) struct TableColumns {
     pub(super) separator: char,
     /// False for W3C logs, which do not quote values and write `-` for an empty one.
     pub(super) is_quoted: bool,
-    is_utc: bool,
+    /// The zone of the timestamps, if the format or the file determines it.
+    zone: Option<DefaultTimeZone>,
     /// Where rows have their timestamp. `None` until detected from a row.
     time: Option<TimeColumn>,
 }
@@ -53,18 +54,20 @@ impl TableColumns {
         // A spreadsheet pads its title row with separators.
         (named().count() >= 2 && 2 * named().count() > cells.values.len() && named().all(is_name)).then_some(())?;
         let has_level = named().any(|name| LogSeverity::of_word(name.as_bytes()).is_some());
-        let columns = Self { names: cells.values, separator, is_quoted: true, is_utc: false, time: None };
+        let columns = Self { names: cells.values, separator, is_quoted: true, zone: None, time: None };
         let is_sentence = line.as_str().contains(", ") || line.as_str().contains("; ");
         (is_expected || columns.has_known_names() || columns.names.len() >= 3 && !is_sentence && !has_level)
             .then_some(columns)
     }
 
     /// Parses a W3C `#Fields:` line or Zeek's `#fields` line.
-    pub(super) fn of_w3c(line: &str, is_local: bool) -> Option<Self> {
+    pub(super) fn of_w3c(line: &str, zone: Option<&DefaultTimeZone>) -> Option<Self> {
         let names = line.strip_prefix("#Fields:").or_else(|| line.strip_prefix("#fields\t"))?.trim_ascii();
         let separator = [',', '\t'].into_iter().find(|separator| names.contains(*separator)).unwrap_or(' ');
+        let has = |wanted| names.split(separator).any(|name| name.eq_ignore_ascii_case(wanted));
+        let zone = zone.filter(|_| has("time") || !has("time-local")).cloned();
         let names = names.split(separator).filter(|name| !name.is_empty()).map(SharedText::from).collect();
-        Some(Self { names, separator, is_quoted: false, is_utc: !is_local, time: None })
+        Some(Self { names, separator, is_quoted: false, zone, time: None })
     }
 
     /// Returns true if a column has a typical timestamp name, or two have typical log column names such as level and message.
@@ -116,7 +119,8 @@ impl TableColumns {
     fn find_time(&self, cells: &[SharedText], time_context: &TimestampDefaults) -> Option<TimeColumn> {
         let named =
             |wanted: &str| self.names.iter().position(|name| name.as_bytes().eq_ignore_ascii_case(wanted.as_bytes()));
-        let pair = named("date").zip(named("time")).map(|(date, time)| TimeColumn::Pair { date, time });
+        let pair = named("date").zip(named("time")).or_else(|| named("date-local").zip(named("time-local")));
+        let pair = pair.map(|(date, time)| TimeColumn::Pair { date, time });
         let mut by_name: Vec<usize> = (0..self.names.len()).filter(|at| is_time_name(&self.names[*at])).collect();
         by_name.sort_by_key(
             |at| if let MemberRole::Time(rank) = role(self.names[*at].as_bytes()) { rank } else { u8::MAX },
@@ -136,10 +140,14 @@ impl TableColumns {
         // CloudFront separates names with spaces but values with tabs. Exchange quotes its values.
         if !self.is_quoted && (self.separator == ',' || row.as_bytes().contains(&b'\t')) {
             cells = if self.separator == ',' { split(row, ',', true) } else { split(row, '\t', false) }.values;
+        } else if self.separator == ' ' && (cells.len() > self.names.len() || row.as_bytes().starts_with(b"\"")) {
+            // Some servers align or quote their values.
+            let words: Vec<_> = split_words(row).take(cells.len()).collect();
+            cells = if words.len() >= self.names.len() { words } else { cells };
         }
         (cells.len() > 1).then_some(())?;
-        let utc = TimestampDefaults::utc(time_context.now);
-        let time_context = if self.is_utc { &utc } else { time_context };
+        let own = self.zone.clone().map(|zone| TimestampDefaults { zone, ..time_context.clone() });
+        let time_context = own.as_ref().unwrap_or(time_context);
         self.time = self.time.or_else(|| self.find_time(&cells, time_context));
         let time = match self.time {
             Some(column) => self.read_time(column, &cells, time_context),

@@ -4,15 +4,14 @@ use millpond_base::record::SharedText;
 use millpond_base::time::{MONTHS, ParsedTime, TimestampDefaults};
 use millpond_base::words::is_inside_word;
 
+use super::header::{self, SEARCHED_BYTES};
 use super::parts::LinePart;
 use super::time_layout::{TimeLayout, TimePlace};
 use super::trace::TraceLineKind;
-use crate::normalize::{LogSeverity, RawRecord, SEVERITIES, split_priority, time_of_value, without_colors_at_start};
-
-/// How far into a line its timestamp may start.
-const SEARCHED_BYTES: usize = 256;
-/// How many header words may precede a timestamp that has no brackets and no key.
-const WORDS_BEFORE_MAX: usize = 3;
+use super::unix_time;
+use crate::normalize::{
+    MemberRole, RawRecord, SEVERITIES, role, split_priority, time_of_value, without_colors_at_start,
+};
 
 /// Parses a text line into a record. If a container runtime wrote it, also returns its output (stdout or stderr) and whether it is the last
 /// part of a split line.
@@ -35,6 +34,9 @@ pub(super) fn read(
     record.field("severity", severity.map(SharedText::from_static));
     let leading = leading.filter(|_| time_context.format.is_none()).map(|(time, _)| (time, TimePlace::Standard));
     let found = leading.or_else(|| search(rest, time_context));
+    if found.is_none() {
+        layout.note_untimed(rest);
+    }
     record.time =
         found.filter(|(time, place)| layout.accepts(*time, *place)).map_or(ParsedTime::Absent, |(time, _)| time);
     record.text = text;
@@ -64,8 +66,33 @@ fn priority(line: &[u8]) -> Option<(&'static str, &[u8])> {
 
 /// Finds the timestamp of a line, ignoring dates in the middle of a sentence.
 pub(super) fn search(line: &[u8], time_context: &TimestampDefaults) -> Option<(ParsedTime, TimePlace)> {
-    let (standard, inner) = (|time| (time, TimePlace::Standard), |time| (time, TimePlace::Inner));
     let line = without_colors_at_start(line);
+    let of_service = || {
+        let rest = after_compose_prefix(line).filter(|_| time_context.format.is_none())?;
+        // A row of a table looks alike, but its date has no `T`, and is its last cell or followed by another.
+        match time_context.parse_start(rest) {
+            Some((time, _)) if rest.get(10) == Some(&b'T') => Some((time, TimePlace::Standard)),
+            Some((_, length)) if matches!(rest[length..].trim_ascii(), [] | [b'|', ..]) => None,
+            _ => {
+                let time = of_member(rest, time_context).or_else(|| Some(search_plain(rest, time_context)?.0))?;
+                Some((time, TimePlace::Inner))
+            }
+        }
+    };
+    of_service()
+        .or_else(|| search_plain(line, time_context))
+        .or_else(|| search_plain(&uncolored_start(line)?, time_context))
+}
+
+/// Returns the start of a line without its color codes, if it has any.
+fn uncolored_start(line: &[u8]) -> Option<Vec<u8>> {
+    memchr::memchr(0x1b, &line[..line.len().min(SEARCHED_BYTES)])?;
+    let bytes = std::iter::successors(line.split_first(), |(_, rest)| without_colors_at_start(rest).split_first());
+    Some(bytes.map(|(byte, _)| *byte).take(2 * SEARCHED_BYTES).collect())
+}
+
+fn search_plain(line: &[u8], time_context: &TimestampDefaults) -> Option<(ParsedTime, TimePlace)> {
+    let (standard, inner) = (|time| (time, TimePlace::Standard), |time| (time, TimePlace::Inner));
     let searched = &line[..line.len().min(SEARCHED_BYTES)];
     if time_context.format.is_some() {
         let mut starts =
@@ -84,7 +111,7 @@ pub(super) fn search(line: &[u8], time_context: &TimestampDefaults) -> Option<(P
     let marked = |at: usize| {
         let rest = &line[at + 1..];
         match line[at] {
-            b'[' if at == 0 => at_start(rest, time_context).or_else(|| unix_time(rest, time_context)).map(standard),
+            b'[' if at == 0 => unix_time::at_start(rest, time_context),
             // An access log's `[21/Dec/2026:`.
             b'[' if rest.get(2) == Some(&b'/') && rest.get(11) == Some(&b':') => {
                 at_start(rest, time_context).map(standard)
@@ -94,14 +121,26 @@ pub(super) fn search(line: &[u8], time_context: &TimestampDefaults) -> Option<(P
                 .map(|time| if is_logfmt() { standard(time) } else { inner(time) }),
         }
     };
-    let time = after_header(line, time_context)
-        .or_else(|| klog(line, time_context).or_else(|| unix_time(line, time_context)).map(standard))
-        .or_else(|| after_header(after_compose_prefix(line)?, time_context))
-        .or_else(|| memchr::memchr2_iter(b'[', b'=', searched).find_map(marked))
-        .or_else(|| unix_milliseconds(line, time_context).map(inner));
+    let is_cut_off = || !line.trim_ascii_end().ends_with(b"}");
+    let time = header::after_words(line, time_context)
+        .or_else(|| klog(line, time_context).or_else(|| header::short_date(line, time_context)).map(standard))
+        .or_else(|| unix_time::at_start(line, time_context))
+        .or_else(|| of_member(line, time_context).filter(|_| is_cut_off()).map(inner))
+        .or_else(|| memchr::memchr2_iter(b'[', b'=', searched).find_map(marked));
+    let time = match time {
+        Some((_, TimePlace::Standard)) => time,
+        Some((_, TimePlace::Inner)) | None => header::beside_marker(line, time_context).map(standard).or(time),
+    };
     // Ignore a date found in an exception line, because the exception's message may quote any date.
     time.filter(|_| {
-        !matches!(TraceLineKind::of(line), TraceLineKind::Header | TraceLineKind::Cause | TraceLineKind::Uncaught)
+        !matches!(
+            TraceLineKind::of(line),
+            TraceLineKind::Header
+                | TraceLineKind::Cause
+                | TraceLineKind::Uncaught
+                | TraceLineKind::RustPanic
+                | TraceLineKind::PhpFrame
+        )
     })
 }
 
@@ -109,62 +148,24 @@ fn at_start(text: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime>
     time_context.parse_start(text).map(|(time, _)| time)
 }
 
-/// Finds a timestamp after a short header: `INFO 2026-..`, `https 2026-..`, `1:M 21 Dec 2026 ..`, `# Time: 2026-..`, `"2026-..",`.
-fn after_header(line: &[u8], time_context: &TimestampDefaults) -> Option<(ParsedTime, TimePlace)> {
-    const SCHEMES: [&str; 6] = ["http", "https", "grpcs", "ws", "wss", "tls"];
-    let (mut rest, mut place, mut is_labelled) = (line, TimePlace::Standard, false);
-    for _ in 0..=WORDS_BEFORE_MAX {
-        let text = rest.strip_prefix(b"\"").unwrap_or(rest);
-        if let Some((time, length)) = time_context.parse_start(text) {
-            // After a logger's prefix, a message follows the time.
-            let has_message = matches!(text[length..], [b' ' | b'\t', _, ..]);
-            return (!is_labelled || has_message).then_some((time, place));
-        }
-        let length =
-            rest.iter().take(SEARCHED_BYTES).position(|byte| matches!(byte, b' ' | b'\t' | b',' | b';' | b'|'))?;
-        let word = &rest[..length];
-        let bare = word.strip_suffix(b":").unwrap_or(word);
-        let is_prose =
-            bare.iter().all(u8::is_ascii_alphabetic) && bare.iter().any(u8::is_ascii_lowercase) && rest[length] == b' ';
-        // A name before a colon labels its date, unlike a process such as `nginx[7]:`.
-        let is_label = bare.len() < word.len() && bare.last().is_some_and(u8::is_ascii_alphabetic);
-        let is_foreign_prose = !word.is_ascii() && !word.ends_with(b"]");
-        let is_known = word == b"Time:"
-            || LogSeverity::of_any_language(bare).is_some()
-            || SCHEMES.iter().any(|known| bare.eq_ignore_ascii_case(known.as_bytes()));
-        place = if is_known { place } else { TimePlace::Inner };
-        is_labelled |= (is_label || is_foreign_prose) && !is_known;
-        // An indented or `key: value` line is part of a data dump, so its dates are not log timestamps.
-        if word.is_empty() || word.ends_with(b"\":") || word.contains(&b'=') || is_prose && !is_known {
-            return None;
-        }
-        rest = without_colors_at_start(rest[length + 1..].trim_ascii_start());
-    }
-    None
-}
-
-/// Parses `1797883200.123` (Squid, auditd) or `1797883200]` (Nagios). Ten bare digits could be any number.
-fn unix_time(text: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
-    matches!(text.get(10)?, b'.' | b']').then_some(())?;
-    let length = text.iter().take(32).take_while(|byte| byte.is_ascii_digit() || **byte == b'.').count();
-    let nanos = time_of_value(std::str::from_utf8(&text[..length]).ok()?, time_context).nanos()?;
-    (!time_context.is_ahead(nanos)).then_some(ParsedTime::At(nanos))
-}
-
-/// Parses the 13 digits that start a line, if they are a time since 2014. Lower numbers are more often ids.
-fn unix_milliseconds(line: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
-    let (digits, [b' ' | b'\t' | b'|' | b',', ..]) = line.split_at_checked(13)? else { return None };
-    (digits.iter().all(u8::is_ascii_digit) && digits >= b"14".as_slice()).then_some(())?;
-    let nanos = time_of_value(std::str::from_utf8(digits).ok()?, time_context).nanos()?;
-    (!time_context.is_ahead(nanos)).then_some(ParsedTime::At(nanos))
+/// Finds the timestamp among the first members of a JSON object that is read as text, because it has a prefix or is cut off.
+fn of_member(text: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
+    let members = text[..text.len().min(SEARCHED_BYTES)].strip_prefix(b"{")?.split(|byte| *byte == b'{').next()?;
+    members.split_inclusive(|byte| matches!(byte, b',' | b'}')).find_map(|member| {
+        let member = std::str::from_utf8(member).ok()?.strip_suffix([',', '}'])?;
+        let (name, value) = member.trim_ascii().strip_prefix('"')?.split_once("\":")?;
+        matches!(role(name.as_bytes()), MemberRole::Time(_)).then_some(())?;
+        Some(time_of_value(value.trim_matches([' ', '"']), time_context)).filter(|time| time.is_readable())
+    })
 }
 
 /// Strips the `web-1  | ` of `docker compose logs`.
 fn after_compose_prefix(line: &[u8]) -> Option<&[u8]> {
     let name = line.iter().take(SEARCHED_BYTES).position(|byte| *byte == b' ').filter(|name| *name > 0)?;
     let rest = without_colors_at_start(line[name..].trim_ascii_start().strip_prefix(b"|")?);
-    // A row of a table looks alike, but its date has no `T`.
-    Some(without_colors_at_start(rest.strip_prefix(b" ")?)).filter(|rest| rest.get(10) == Some(&b'T'))
+    // A name has a letter and no colon, unlike a timestamp.
+    (line[..name].iter().any(u8::is_ascii_alphabetic) && !line[..name].contains(&b':')).then_some(())?;
+    Some(without_colors_at_start(rest.strip_prefix(b" ")?))
 }
 
 /// Parses the timestamp in a logfmt pair, given the text before and after its `=`.
@@ -172,7 +173,7 @@ fn of_key(before: &[u8], value: &[u8], time_context: &TimestampDefaults) -> Opti
     let mut words = before.rsplit(|byte| *byte == b' ');
     let key = words.next()?;
     if key == b"msg" {
-        return unix_time(value.strip_prefix(b"audit(")?, time_context);
+        return unix_time::at_start(value.strip_prefix(b"audit(")?, time_context).map(|(time, _)| time);
     }
     let is_key = matches!(key, b"time" | b"ts" | b"timestamp" | b"t" | b"@timestamp");
     (is_key && memchr::memchr_iter(b'"', before).count().is_multiple_of(2)).then_some(())?;

@@ -20,6 +20,7 @@
 
 mod cells;
 mod columns;
+mod header;
 mod line;
 mod multiline;
 mod nesting;
@@ -31,6 +32,7 @@ mod table;
 mod tests;
 mod time_layout;
 mod trace;
+mod unix_time;
 mod wrapper;
 
 use std::collections::VecDeque;
@@ -125,7 +127,7 @@ pub struct LogReader {
     table: Option<TableReader>,
     parts: PartialContainerLines,
     joiner: MultilineJoiner,
-    /// The most recent timestamp of a text line. Lines without a timestamp inherit it.
+    /// The most recent timestamp of a text line, or a later one of an object. Lines without a timestamp inherit it.
     last: ParsedTime,
     /// `None` for a request body, whose lines may come from many files.
     layout: Option<TimeLayout>,
@@ -155,7 +157,7 @@ impl LogReader {
         Self { is_explicit: true, ..Self::new(format, time_context) }
     }
 
-    /// Creates a reader for a file. [`InputFormat::Text`] disables multi-line joining and table detection.
+    /// Creates a reader for a file. [`InputFormat::Text`] disables multi-line joining, table detection and the fields of access logs.
     pub fn of_file(format: InputFormat, time_context: TimestampDefaults, options: LogFileOptions) -> Self {
         let mut reader = Self { layout: Some(TimeLayout::default()), ..Self::new(format, time_context) };
         if format != InputFormat::Text {
@@ -241,9 +243,9 @@ impl LogReader {
         first.map_or(0, |first| self.splitter.line().saturating_sub(first))
     }
 
-    /// Returns the number of lines whose date was taken for a part of their message, because the other lines have theirs elsewhere.
+    /// Returns the number of lines whose date was not used, because it is unreadable or the other lines have theirs elsewhere.
     pub fn quoted_dates(&self) -> usize {
-        self.layout.as_ref().map_or(0, |layout| layout.quoted)
+        self.layout.as_ref().map_or(0, |layout| layout.unused)
     }
 
     /// Returns true if the input has proved to be a table.
@@ -336,6 +338,11 @@ impl LogReader {
                 if let shared @ [_, ..] = self.splitter.shared_fields() {
                     record.fields.splice(..0, shared.iter().cloned());
                 }
+                if self.last.nanos().is_some_and(|last| {
+                    record.time.nanos().is_some_and(|time| time > last && !self.time_context.is_ahead(time))
+                }) {
+                    self.last = record.time;
+                }
                 self.emit(Ok(RecordAtLine { line, record }));
             }
             Err(_) if self.format == InputFormat::Auto => self.read_text(line, encoding::text(bytes)),
@@ -361,10 +368,17 @@ impl LogReader {
         } else {
             record.time = self.last;
         }
+        self.add_fields(&mut record);
         self.joiner.push(
             multiline::TextLine { entry: RecordAtLine { line, record }, is_timed, output: None },
             &mut self.ready,
         );
+    }
+
+    fn add_fields(&self, record: &mut RawRecord) {
+        if self.layout.is_some() && self.format != InputFormat::Text {
+            record.add_access_fields();
+        }
     }
 
     fn take_part(&mut self, entry: RecordAtLine, part: LinePart) {
@@ -373,7 +387,8 @@ impl LogReader {
         }
     }
 
-    fn push_container_line(&mut self, entry: RecordAtLine, output: SharedText) {
+    fn push_container_line(&mut self, mut entry: RecordAtLine, output: SharedText) {
+        self.add_fields(&mut entry.record);
         let text = entry.record.text.as_bytes();
         let is_timed = text.starts_with(b"{") || line::search(text, &self.time_context).is_some();
         self.joiner.push(multiline::TextLine { entry, is_timed, output: Some(output) }, &mut self.ready);

@@ -72,6 +72,11 @@ enum StackTraceState {
     /// In the `{ .. }` that Node prints after the frames.
     Properties,
     Go,
+    /// Before the message of a Rust panic.
+    RustStart,
+    /// In the message or the frames of a Rust panic.
+    Rust,
+    Php,
     PythonFrames,
     /// After the last line of a Python traceback.
     PythonEnd,
@@ -146,6 +151,9 @@ impl MultilineJoiner {
 
     fn push_to_trace(&mut self, line: TextLine, out: &mut RecordOutputQueue) {
         let bytes = line.bytes();
+        if trace::is_of_xdebug(bytes) {
+            return self.confirm(line, StackTraceState::Php, out);
+        }
         if line.is_timed && !bytes.first().is_some_and(u8::is_ascii_whitespace) {
             let is_traceback = bytes.ends_with(b"Traceback (most recent call last):");
             return self.begin(
@@ -156,6 +164,21 @@ impl MultilineJoiner {
         }
         let (shape, is_indented) = (TraceLineKind::of(bytes), bytes.first().is_some_and(u8::is_ascii_whitespace));
         match (self.state, shape) {
+            // Before Rust 1.73, the message was on the first line.
+            (_, TraceLineKind::RustPanic) if !bytes.ends_with(b":") => self.begin(line, StackTraceState::Rust, out),
+            (_, TraceLineKind::RustPanic) => self.begin(line, StackTraceState::RustStart, out),
+            (StackTraceState::RustStart, _) => self.append(line, StackTraceState::Rust, out),
+            (StackTraceState::Rust, _) if trace::ends_rust_panic(bytes) => {
+                self.confirm(line, StackTraceState::Frames, out)
+            }
+            (StackTraceState::Rust, _)
+                if bytes.eq_ignore_ascii_case(b"stack backtrace:") || is_indented && self.candidates.is_empty() =>
+            {
+                self.confirm(line, StackTraceState::Rust, out)
+            }
+            (StackTraceState::Php, _) if trace::ends_php_trace(bytes) => self.confirm(line, StackTraceState::Php, out),
+            (StackTraceState::Php, _) if trace::is_php_cause(bytes) => self.confirm(line, StackTraceState::Cause, out),
+            (_, TraceLineKind::PhpFrame) => self.start_trace(line, StackTraceState::Php, out),
             (StackTraceState::Properties, _) if is_indented => self.append(line, StackTraceState::Properties, out),
             (StackTraceState::Properties, _) if bytes == b"}" => self.append(line, StackTraceState::Frames, out),
             (StackTraceState::PythonFrames, _) if is_indented || shape == TraceLineKind::Blank => {
@@ -187,30 +210,33 @@ impl MultilineJoiner {
                 self.start_trace(line, state, out);
             }
             (_, TraceLineKind::Cause) => self.start_trace(line, StackTraceState::Cause, out),
-            (_, TraceLineKind::Traceback | TraceLineKind::Goroutine) => {
-                let state =
-                    if shape == TraceLineKind::Traceback { StackTraceState::PythonFrames } else { StackTraceState::Go };
-                let is_of_thread =
-                    self.first.is_none() && self.candidates.len() == 1 && self.candidates[0].bytes().ends_with(b":");
-                let is_near = self.is_timed() || self.has_only_blank_candidates();
-                if is_of_thread || self.state == StackTraceState::Plain && is_near && self.is_announced() {
-                    self.confirm(line, state, out);
-                } else {
-                    self.begin(line, state, out);
-                }
-            }
+            (_, TraceLineKind::Traceback) => self.push_title(line, StackTraceState::PythonFrames, out),
+            (_, TraceLineKind::Goroutine) => self.push_title(line, StackTraceState::Go, out),
             (_, TraceLineKind::GoPanic) => self.begin(line, StackTraceState::Go, out),
             (
                 _,
                 TraceLineKind::Uncaught
                 | TraceLineKind::Header
                 | TraceLineKind::Chained
+                | TraceLineKind::PhpTitle
                 | TraceLineKind::Indented
                 | TraceLineKind::Blank
                 | TraceLineKind::Other,
             ) => {
                 self.push_candidate(line, shape, out);
             }
+        }
+    }
+
+    /// Handles the first line of a traceback or a Go stack, which joins the line before it only if that announces it.
+    fn push_title(&mut self, line: TextLine, state: StackTraceState, out: &mut RecordOutputQueue) {
+        let is_of_thread =
+            self.first.is_none() && self.candidates.len() == 1 && self.candidates[0].bytes().ends_with(b":");
+        let is_near = self.is_timed() || self.has_only_blank_candidates();
+        if is_of_thread || self.state == StackTraceState::Plain && is_near && self.is_announced() {
+            self.confirm(line, state, out);
+        } else {
+            self.begin(line, state, out);
         }
     }
 
@@ -232,8 +258,8 @@ impl MultilineJoiner {
             self.flush(out);
         } else if self.candidates.is_empty() {
             let is_of_log_line = self.state == StackTraceState::Plain && self.is_timed() && self.is_announced();
-            self.is_in_message =
-                is_of_log_line || matches!(self.state, StackTraceState::Cause | StackTraceState::PythonEnd);
+            self.is_in_message = is_of_log_line
+                || matches!(self.state, StackTraceState::Cause | StackTraceState::PythonEnd | StackTraceState::Rust);
         }
         let is_start = matches!(shape, TraceLineKind::Header | TraceLineKind::Uncaught);
         let is_unmarked = || self.first.is_none() || level_of_line(line.bytes()) == LogSeverity::Unknown;
@@ -262,6 +288,9 @@ impl MultilineJoiner {
             StackTraceState::Cause => true,
             StackTraceState::Properties
             | StackTraceState::Go
+            | StackTraceState::RustStart
+            | StackTraceState::Rust
+            | StackTraceState::Php
             | StackTraceState::PythonFrames
             | StackTraceState::PythonEnd
             | StackTraceState::PythonChained => false,

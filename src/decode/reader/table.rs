@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use millpond_base::limits::LINE_BYTES_MAX;
 use millpond_base::record::SharedText;
-use millpond_base::time::TimestampDefaults;
+use millpond_base::time::{DefaultTimeZone, TimestampDefaults};
 
 use super::RecordAtLine;
 use super::cells::{TableRowCells, continue_row, split};
@@ -38,8 +38,8 @@ pub(super) struct TableReader {
     /// The header line, kept in case it turns out to be ordinary text.
     header: Option<NumberedLine>,
     is_confirmed: bool,
-    /// Whether a W3C log declared that it uses local time instead of UTC.
-    is_local: bool,
+    /// The zone of a W3C log, or `None` if it declared that it uses local time.
+    zone: Option<DefaultTimeZone>,
     /// The lines of a row with an unclosed quote.
     open: Vec<NumberedLine>,
     /// The bytes and completed cells so far of a row that spans lines because of an unclosed quote.
@@ -48,7 +48,7 @@ pub(super) struct TableReader {
 
 impl TableReader {
     pub(super) fn new(is_expected: bool) -> Self {
-        Self { is_expected, lines_left: HEADER_WITHIN_LINES, ..Self::default() }
+        Self { is_expected, lines_left: HEADER_WITHIN_LINES, zone: Some(DefaultTimeZone::UTC), ..Self::default() }
     }
 
     /// Returns true if this line may belong to a table, and so must be passed to [`TableReader::push`].
@@ -148,8 +148,12 @@ impl TableReader {
         if !self.open.is_empty() {
             return Some((number, text));
         }
-        self.is_local |= line.starts_with("#Time Format: Local");
-        if let Some(columns) = TableColumns::of_w3c(line, self.is_local) {
+        if line.starts_with("#Time Format: Local") {
+            self.zone = None;
+        } else if let Some(Ok(zone)) = line.strip_prefix("#GMT-Offset:").map(|offset| offset.trim_ascii().parse()) {
+            self.zone = Some(zone);
+        }
+        if let Some(columns) = TableColumns::of_w3c(line, self.zone.as_ref()) {
             self.drop_header(out);
             (self.columns, self.is_confirmed, self.lines_left) = (Some(columns), true, 0);
         }

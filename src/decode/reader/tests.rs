@@ -1,3 +1,5 @@
+mod formats;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -110,7 +112,6 @@ fn timestamps_of_common_line_formats_are_detected() {
         ("Dec 21 20:00:00 web-1 sshd[900]: hello", Some(0)),
         ("[2026-12-21T20:00:00Z INFO  app] x", Some(0)),
         ("[Mon Dec 21 20:00:00.5 2026] [error] x", Some(500_000_000)),
-        ("::1 - - [21/Dec/2026:21:00:00 +0100] \"GET / HTTP/1.1\" 200 5", Some(0)),
         ("\u{1b}[2m2026-12-21T20:00:00.000001Z\u{1b}[0m \u{1b}[32m INFO\u{1b}[0m x", Some(1_000)),
         ("time=\"2026-12-21T20:00:00Z\" level=info msg=x", Some(0)),
         ("ts=2026-12-21T20:00:00Z level=info", Some(0)),
@@ -493,6 +494,10 @@ fn a_given_time_format_is_found_in_lines_and_in_members() {
     for (format, text) in [
         ("%y%m%d %H%M%S", "261221 200000 148 INFO x"),
         ("%m.%d %H:%M:%S", "2020-01-01 00:00:00 [12.21 20:00:00] x"),
+        ("%y%m%d %H%M%S", "261222 040000 +0800 x"),
+        ("%y%m%d %H%M%S", "261221 210000.000+01:00 x"),
+        ("%y%m%d %H%M%S", r#"{"time":"261221 150000 EST","msg":"x"}"#),
+        ("%y%m%d %H%M%S", "261221 200000 -12 degrees"),
         ("- %s", "- 1797883200 x"),
         ("%d/%m/%y %I:%M %p %z", r#"{"time":"21/12/26 09:00 PM +0100","msg":"x"}"#),
     ] {

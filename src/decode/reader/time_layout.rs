@@ -4,6 +4,8 @@ use std::ops::RangeInclusive;
 
 use millpond_base::time::{DateOrder, ParsedTime};
 
+use super::header::resembles_timestamp;
+
 /// This many lines with a date decide.
 const DECIDING_LINES: u8 = 16;
 /// A time at this distance from the previous one continues the log, in the format of another writer.
@@ -12,7 +14,7 @@ const CONTINUING_NANOS: RangeInclusive<i64> = -60_000_000_000..=3_600_000_000_00
 /// Where in a line a date is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TimePlace {
-    /// At the start, or where a known format has its timestamp.
+    /// At the start, where a known format has its timestamp, or in what is clearly a logger's header.
     Standard,
     /// After some words, in brackets or in a pair, as a message could have it too.
     Inner,
@@ -25,11 +27,16 @@ pub(super) struct TimeLayout {
     previous: Option<i64>,
     /// The last date, if it was later than `previous` and not accepted. The log may go on from there after a pause.
     later: Option<i64>,
-    /// The number of lines whose date was not accepted.
-    pub(super) quoted: usize,
+    /// The number of lines whose date was not accepted or not readable.
+    pub(super) unused: usize,
 }
 
 impl TimeLayout {
+    /// Counts a line in which no date was found, if it seems to have one and there is a time to inherit.
+    pub(super) fn note_untimed(&mut self, line: &[u8]) {
+        self.unused += usize::from(self.previous.is_some() && resembles_timestamp(line));
+    }
+
     /// Returns true if a date is the time of its line.
     pub(super) fn accepts(&mut self, time: ParsedTime, place: TimePlace) -> bool {
         let continues = |time: i64| {
@@ -45,7 +52,7 @@ impl TimeLayout {
         if is_own {
             self.previous = nanos
         } else {
-            self.quoted += 1
+            self.unused += 1
         }
         is_own
     }

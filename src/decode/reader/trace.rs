@@ -1,4 +1,4 @@
-//! Recognizes the lines of stack traces: Java, .NET, Node, Python and Go.
+//! Recognizes the lines of stack traces: Java, .NET, Node, Python, Go, Rust and PHP.
 
 use crate::normalize::{LogSeverity, level_of_line};
 
@@ -21,6 +21,12 @@ pub(super) enum TraceLineKind {
     Traceback,
     /// The sentence between two chained Python tracebacks.
     Chained,
+    /// The first line of a Rust panic: `thread 'main' panicked at src/main.rs:7:5:`
+    RustPanic,
+    /// The line before PHP's frames: `Stack trace:`
+    PhpTitle,
+    /// `#0 /app/cart.php(7): add()`
+    PhpFrame,
     Indented,
     Blank,
     Other,
@@ -79,6 +85,42 @@ pub(super) fn is_node_version(line: &[u8]) -> bool {
     line.starts_with(b"Node.js v")
 }
 
+/// Returns true for the advice that ends a Rust panic.
+pub(super) fn ends_rust_panic(line: &[u8]) -> bool {
+    line.starts_with(b"note: ") && contains(line, "RUST_BACKTRACE")
+}
+
+/// Returns the text after a leading number.
+fn after_number(text: &[u8]) -> Option<&[u8]> {
+    text.iter().position(|byte| !byte.is_ascii_digit()).filter(|digits| *digits > 0).map(|digits| &text[digits..])
+}
+
+fn is_php_frame(line: &[u8]) -> bool {
+    let Some([b' ', call @ ..]) = line.strip_prefix(b"#").and_then(after_number) else { return false };
+    starts_with_any(call, &["{main}", "[internal function]: "])
+        || memchr::memchr_iter(b'(', call)
+            .any(|at| after_number(&call[at + 1..]).is_some_and(|rest| rest.starts_with(b"): ")))
+}
+
+/// Returns true for what PHP or Monolog write after the frames.
+pub(super) fn ends_php_trace(line: &[u8]) -> bool {
+    starts_with_any(line, &["  thrown", "\"}"])
+}
+
+/// Returns true if a line after PHP's frames starts a chained exception.
+pub(super) fn is_php_cause(line: &[u8]) -> bool {
+    matches!(line.strip_prefix(b"Next "), Some([b'A'..=b'Z', ..])) && line.contains(&b':')
+        || line.starts_with(b"[previous exception] ")
+}
+
+/// Returns true for a line of Xdebug's traces, each of which may have a timestamp: `[..] PHP   1. {main}() /app/cart.php:0`.
+pub(super) fn is_of_xdebug(line: &[u8]) -> bool {
+    let start = if line.starts_with(b"[") { memchr::memchr(b']', line).map_or(0, |end| end + 2) } else { 0 };
+    line.get(start..).and_then(|text| text.strip_prefix(b"PHP ")).is_some_and(|text| {
+        text == b"Stack trace:" || after_number(text.trim_ascii_start()).is_some_and(|call| call.starts_with(b". "))
+    })
+}
+
 impl TraceLineKind {
     pub(super) fn of(line: &[u8]) -> Self {
         let text = line.trim_ascii();
@@ -104,7 +146,14 @@ impl TraceLineKind {
             Self::GoPanic
         } else if line.starts_with(b"goroutine ") && text.ends_with(b"]:") {
             Self::Goroutine
+        } else if line.starts_with(b"thread '") && contains(line, " panicked at ") {
+            Self::RustPanic
+        } else if matches!(line, b"Stack trace:" | b"[stacktrace]") {
+            Self::PhpTitle
+        } else if is_php_frame(line) {
+            Self::PhpFrame
         } else if starts_with_any(line, &["Exception in thread ", "Unhandled exception", "Unhandled Exception"])
+            || starts_with_any(line, &["PHP Fatal error:  Uncaught ", "Fatal error: Uncaught "])
             || starts_with_any(line, &["/", "file://", "node:", "[eval]"])
                 && ends_with_position(text)
                 && !text.contains(&b' ')

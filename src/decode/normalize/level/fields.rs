@@ -2,7 +2,7 @@
 
 use millpond_base::record::SharedText;
 
-use super::line::of_letter;
+use super::line::{FIVE_LEVELS, of_letter};
 use super::{LogSeverity, of_line};
 use crate::normalize::known_names::KnownNames;
 
@@ -30,9 +30,6 @@ static SCALES: KnownNames<NumericLevelScale> = KnownNames::new(&[
     (NumericLevelScale::MongoDb, &["s"]),
     (NumericLevelScale::Common, &["级别", "日志级别", "級別", "レベル", "레벨"]),
 ]);
-
-const NEXTCLOUD_LEVELS: [LogSeverity; 5] =
-    [LogSeverity::Debug, LogSeverity::Info, LogSeverity::Warn, LogSeverity::Error, LogSeverity::Fatal];
 
 /// Removes the color codes around a value.
 fn uncolored(value: &[u8]) -> &[u8] {
@@ -62,7 +59,7 @@ fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: 
     let of_number = |name: &[u8], scale, number: u16| match scale {
         NumericLevelScale::MongoDb => None,
         NumericLevelScale::Common if number <= 4 && has(&["reqId"]) && has(&["remoteAddr"]) => {
-            Some(NEXTCLOUD_LEVELS[usize::from(number)])
+            Some(FIVE_LEVELS[usize::from(number)])
         }
         NumericLevelScale::Common | NumericLevelScale::Priority if number > 7 => {
             LogSeverity::of_number(number).filter(|_| scale == NumericLevelScale::Common)

@@ -9,7 +9,7 @@ use aho_corasick::{AhoCorasick, AhoCorasickKind, MatchKind};
 use millpond_base::limits::LEVEL_SCAN_BYTES;
 use millpond_base::words::is_inside_word;
 
-use super::LogSeverity;
+use super::{LogSeverity, access};
 
 /// A level word in this many leading bytes of a line can override a syslog priority that is only the sender's default.
 const LEADING_BYTES: usize = 64;
@@ -48,10 +48,10 @@ enum LevelEvidence {
 
 /// Detects the log level from a line's text, such as `[ERROR]` or `level=warn`. Returns `Unknown` if it states none.
 pub(crate) fn of_line(line: &[u8]) -> LogSeverity {
-    match first_marker(&line[..line.len().min(LEVEL_SCAN_BYTES)]) {
+    access::of_status(line).unwrap_or_else(|| match first_marker(&line[..line.len().min(LEVEL_SCAN_BYTES)]) {
         Some(LevelEvidence::Certain(level) | LevelEvidence::Likely(level)) => level,
         None => LogSeverity::Unknown,
-    }
+    })
 }
 
 /// Returns the log level if the line states it unambiguously near its start.
@@ -106,9 +106,12 @@ fn of_prefix(line: &[u8]) -> Option<LogSeverity> {
     }
 }
 
+/// The levels that klog and MongoDB write as letters, and Nextcloud as their index.
+pub(super) const FIVE_LEVELS: [LogSeverity; 5] =
+    [LogSeverity::Debug, LogSeverity::Info, LogSeverity::Warn, LogSeverity::Error, LogSeverity::Fatal];
+
 pub(super) fn of_letter(letter: u8) -> Option<LogSeverity> {
-    let levels = [LogSeverity::Debug, LogSeverity::Info, LogSeverity::Warn, LogSeverity::Error, LogSeverity::Fatal];
-    b"DIWEF".iter().position(|known| *known == letter).map(|at| levels[at])
+    b"DIWEF".iter().position(|known| *known == letter).map(|at| FIVE_LEVELS[at])
 }
 
 /// Finds a Chinese, Japanese or Korean level that is in brackets, or the first word after the header.

@@ -1,5 +1,6 @@
 //! Detects a record's log level: from a field, else from a label, else from a marker in the line.
 
+mod access;
 mod fields;
 mod line;
 
@@ -18,11 +19,14 @@ pub(crate) const SEVERITIES: [&str; 8] =
     ["emergency", "alert", "critical", "error", "warning", "notice", "info", "debug"];
 
 /// Returns the level of a line with a syslog severity. `logger` and systemd default to `notice` or `info`, so those two are overridden by
-/// the record's other fields, or else by a marker in the line.
+/// the record's other fields, or else by a marker or an HTTP status in the line.
 pub(crate) fn level_of_priority(severity: u8, fields: &[(SharedText, SharedText)], line: &[u8]) -> LogSeverity {
     let level = LogSeverity::of_number(severity.into()).unwrap_or(LogSeverity::Unknown);
     if level == LogSeverity::Info {
-        level_in_fields(fields.iter(), line).or_else(|| line::leading_marker(line)).unwrap_or(level)
+        level_in_fields(fields.iter(), line)
+            .or_else(|| access::of_status(line))
+            .or_else(|| line::leading_marker(line))
+            .unwrap_or(level)
     } else {
         level
     }

@@ -234,7 +234,8 @@ impl SendBatchBuilder {
         if reader.quoted_dates() > 0 {
             let lines = pluralize(reader.quoted_dates() as u64, "lines");
             self.warn(format_args!(
-                "the date in {lines} is not used, because the other lines have their timestamp in another place"
+                "the date in {lines} is not used, because it is unreadable or the other lines have their timestamp in another place; \
+                 the time of the line before applies (see --time-format)"
             ));
         }
     }

@@ -1,0 +1,173 @@
+//! The timestamps, fields and traces of particular programs.
+
+use super::*;
+use crate::normalize::{LogSeverity, level_of_fields};
+
+const SECOND: i64 = 1_000_000_000;
+
+/// Reads `line` after one of the reference time. Returns its time in seconds after that, and the number of lines to warn of.
+fn after_timed_line(line: &str) -> (i64, usize) {
+    let mut reader = LogReader::of_file(InputFormat::Auto, time_context(), LogFileOptions::default());
+    reader.feed(format!("2026-12-21 20:00:00 INFO x\n{line}\n").into());
+    reader.end();
+    let last = std::iter::from_fn(|| reader.next_entry()).last().unwrap().unwrap();
+    (summarize(&last).1.unwrap() / SECOND, reader.quoted_dates())
+}
+
+#[test]
+fn timestamps_of_less_common_programs_are_detected() {
+    for line in [
+        "12-21 20:00:00.000  170  239 D Camera: x",
+        "[12.21 20:00:00] x",
+        "21/12 20:00:00 x",
+        "261221 200000 14 INFO dfs.Node: x",
+        "261221 20:00:00 [Note] x",
+        "20261221-20:0:0:0|x",
+        "20261221.200000,000:INFO:x",
+        "2026-355T20:00:00 x",
+        "2026:12:21-20:00:00: x",
+        "Dec-21-26 20:00:00 x",
+        "déc. 21 20:00:00 web x",
+        "Dez 21 20:00:00 web x",
+        "::1 - - [21/déc./2026:21:00:00 +0100] x",
+        "L 12/21/2026 - 20:00:00: x",
+        "[PST Dec 21 12:00:00] x",
+        "\x1b[32mDec 21 \x1b[0m\x1b[33m20:00:00\x1b[0m x",
+        &format!("@40000000{:08x}00000000 x", AT / SECOND + 10),
+        "#1797883200",
+        "#+1797883200",
+        "[1797883200000] x",
+        "812 1797883200.000000 close(3) = 0",
+        "- 1797883200 2026.12.21 node-7 x",
+        "info: 2026-12-21 20:00:00 x",
+        "\x1b[2Kweb-1  | 2026-12-21T20:00:00Z 2020-01-01 00:00:00 x",
+        "cache-1  | 1:M 21 Dec 2026 20:00:00.000 * x",
+        r#"proxy  | {"level":"info","ts":1797883200.0,"msg":"x"}"#,
+        r#"{"ts": "2026-12-21T20:00:00Z", "msg": "cut"#,
+    ] {
+        assert_single_record(line, line, Some(0), &[]);
+    }
+    assert_eq!(summarize(&entries("20261221-20:0:0:7|x")[0]).1, Some(7_000_000));
+    assert!(entries("03/10 20:00:00 x")[0].record.time.is_ambiguous());
+}
+
+#[test]
+fn numbers_and_quoted_dates_are_not_timestamps() {
+    for line in [
+        "Note: 2024-03-01 10:00:00",
+        "Note: 2024-03-01 10:00:00 was the deadline",
+        "ERROR: 2024-03-01 10:00:00",
+        "cannot parse 2024-03-01 10:00:00 ERROR x",
+        "input: 2024-03-01 10:00:00 ERROR x",
+        "created_at | 2024-03-01 10:00:00",
+        "alice | 2024-03-01 10:00:00 | paid",
+        "120315 12:21:46 close(3) = 0",
+        "12.50 10:00:00 paid",
+        "12345678.101010 paid",
+        "2024-03-01-05:00 paid",
+        "7 1500000000 2024-03-01 paid",
+    ] {
+        assert_eq!(entries(line)[0].record.time, ParsedTime::Absent, "{line}");
+    }
+}
+
+#[test]
+fn an_earlier_time_in_another_layout_counts_if_it_is_in_the_header_of_a_logger() {
+    let read = |line: &str| after_timed_line(&line.replace('@', "2026-12-20 20:00:00"));
+    for line in [
+        "web app[7]: @ x",
+        "web app[7]: web app: @ [error] x",
+        "[main] @ INFO x",
+        "[812:7] @ x",
+        "<W>@ x",
+        "main::INFO::@::x",
+        "=INFO REPORT==== @ ===",
+        "7f a0 -- bob -- - @ WARN x",
+    ] {
+        assert_eq!(read(line), (-86_400, 0), "{line}");
+    }
+    for line in ["[order-7] @ paid", "Warning: @ is too old", "ERROR: @ is too old", "[7] @ paid", "7 @ ERROR unpaid"] {
+        assert_eq!(read(line), (0, 1), "{line}");
+    }
+}
+
+#[test]
+fn an_unreadable_timestamp_is_counted_but_a_continuation_line_is_not() {
+    for line in ["2026-12-21 25:61:00 x", "20:30:00.123 x", "gru 21 20:30:00 x", "2026_12_21_203000 x"] {
+        assert_eq!(after_timed_line(line), (0, 1), "{line}");
+    }
+    for line in ["FROM orders", "  at 10:30:00", "elapsed: 00:00:07", "10.100.200.123 is up"] {
+        assert_eq!(after_timed_line(line), (0, 0), "{line}");
+    }
+}
+
+#[test]
+fn a_line_inherits_the_time_of_an_object_only_if_that_is_later() {
+    assert_eq!(after_timed_line("{\"ts\":1797883209}\n{\"ts\":1500000000}\nx"), (9, 0));
+}
+
+#[test]
+fn a_literal_z_in_a_given_format_means_utc() {
+    let defaults =
+        TimestampDefaults { now: AT, zone: "+08:00".parse().unwrap(), format: Some("%y%m%d%H%M%SZ".parse().unwrap()) };
+    assert_eq!(defaults.parse("261221200000Z"), ParsedTime::At(AT));
+}
+
+#[test]
+fn an_access_log_gets_fields_and_keeps_its_line() {
+    let common = r#"::1 - - [21/Dec/2026:21:00:00 +0100] "GET /cart?key=7 HTTP/1.1" 200 5"#;
+    let fields = [("client", "::1"), ("method", "GET"), ("path", "/cart"), ("status", "200")];
+    for line in [common, &format!(r#"{common} "-" "curl/8""#), &format!("shop.example:443 {common}")] {
+        assert_single_record(line, line, Some(0), &fields);
+    }
+    let of_container = [&[("stream", "stdout")][..], &fields].concat();
+    assert_single_record(format!("2026-12-21T20:00:00Z stdout F {common}"), common, Some(0), &of_container);
+    let garbage = r#"pc.example - bob [21/Dec/2026:20:00:00 +0000] "\x16\x03 a" 400 0"#;
+    assert_single_record(garbage, garbage, Some(0), &[("client", "pc.example"), ("status", "400")]);
+    assert!(read_in(InputFormat::Text, common.as_bytes(), 99)[0].as_ref().unwrap().record.fields.is_empty());
+}
+
+#[test]
+fn rust_panics_and_php_traces_are_one_record_each() {
+    let panic = "thread 'main' (81) panicked at src/main.rs:7:5:\nno disk";
+    let note = "note: run with `RUST_BACKTRACE=1` environment variable to display a backtrace";
+    let frames = "#0 /app/a.php(7): add('[2020-01-01 00:00:00]')\n#1 [internal function]: run()\n#2 {main}";
+    let fatal = format!("PHP Fatal error:  Uncaught App\\Bad: two\nlines in /app/a.php:3\nStack trace:\n{frames}");
+    let time = "[21-Dec-2026 20:00:00 UTC]";
+    for trace in [
+        panic.to_owned(),
+        format!("{panic}\n  left: 1\nmore\n{note}"),
+        format!("{panic}\nstack backtrace:\n   0: shop::main\n             at ./src/main.rs:7:5\n   1: start"),
+        format!("thread 'main' panicked at 'no disk', src/main.rs:7:5\n{note}"),
+        format!("{fatal}\n  thrown in /app/a.php on line 3"),
+        format!("{time} {fatal}\n\nNext Exception: x in /app/a.php:9\nStack trace:\n{frames}"),
+        format!("{time} app.ERROR: x\n[stacktrace]\n{frames}\n\n[previous exception] y\n[stacktrace]\n{frames}\n\"}}"),
+        format!("{time} PHP Fatal error:  x\n{time} PHP Stack trace:\n{time} PHP   1. run() /app/a.php:0"),
+    ] {
+        assert_records_round_trip(&["2026-12-21 20:00:00 INFO started", &trace, &trace, "again", "  indented"]);
+        assert!(matches!(entries(&trace)[0].record.level, Some(LogSeverity::Error | LogSeverity::Fatal)), "{trace}");
+    }
+    assert_records_round_trip(&["ERROR x", "#5 [2/4] RUN make", "#5 DONE 0.3s", "Stack trace:", "Next Monday"]);
+}
+
+#[test]
+fn columns_may_be_aligned_quoted_local_or_named_in_any_case() {
+    for text in [
+        "#GMT-Offset: -0800\n#Fields:  level  date  time\nwarn    2026-12-21   12:00:00",
+        "#Fields: a date time level\n\"b c\" \"2026-12-21\" \"20:00:00\" \"warn\"",
+        "#Fields: date-local time-local level\n2026-12-21 20:00:00 warn",
+        "DATE,Time,LEVEL\n2026-12-21,20:00:00,Warning",
+        "Severity;TIMESTAMP\nWARN;1797883200",
+    ] {
+        let record = entries(text).pop().unwrap().record;
+        let level = level_of_fields(record.fields.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
+        assert_eq!((record.time, level), (ParsedTime::At(AT), Some(LogSeverity::Warn)), "{text}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn fragments_of_headers_never_panic(text in r#"([ :.|@#"<>/é\[\]\n\x1b0-9-]|20:00:00|2026-12-21|1797883200|@4fffffff|ffffffff|Dec|INFO|PHP |\[21/|\] "){0,16}"#) {
+        let _ = entries(format!("2026-12-21 20:00:00 x\n{text}"));
+    }
+}
