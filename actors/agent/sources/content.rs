@@ -150,11 +150,8 @@ impl Examiner {
 
     pub(super) fn end(&mut self, content: &Content, now: Instant) -> Result<End, Undecided> {
         if !content.is_archive {
-            let (size, file) = (content.stamp.size, content.id.open(&content.path)?);
-            let from = size.saturating_sub(FINGERPRINT_BYTES as u64).max(content.start).min(size);
-            let bytes = read_at(&file, from, (size - from) as usize)?;
-            let end = End { mark: Mark::after(&bytes, size), is_damaged: false };
-            return if from + bytes.len() as u64 == size { Ok(end) } else { Err(Undecided::Changing) };
+            let mark = Mark::of_file(&content.id.open(&content.path)?, content.start, content.stamp.size)?;
+            return Ok(End { mark, is_damaged: false });
         }
         loop {
             let summary = self.summary(content)?;

@@ -5,7 +5,9 @@ use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use super::backlog::Backlog;
 use super::content::Examiner;
+use super::copies::CopyFinder;
 use super::families::{Families, Member};
 use super::identity::{FileId, Inode, Stamp};
 use super::limits::{
@@ -48,12 +50,15 @@ pub(super) struct Discovery {
     since: Vec<Option<i64>>,
     /// The files that this process writes its own log to. Reading them could go on forever.
     own_files: Vec<Inode>,
+    backlog: Backlog,
     tree: Tree,
     examiner: Examiner,
     families: HashMap<PathBuf, Vec<Member>>,
     pending: HashMap<PathBuf, Pending>,
     /// The families in which a log has lost its file since the last survey.
     disturbed: HashSet<PathBuf>,
+    /// Whether new logs wait for the next survey, because their originals may be in a disturbed family. Never twice in a row.
+    defers_copies: bool,
     next_survey: Option<Instant>,
     next_full_survey: Option<Instant>,
 }
@@ -75,6 +80,10 @@ impl Discovery {
             times.remove(&pattern.text);
         }
         sink.batch.positions.extend(times.keys().map(|text| (format!("{SINCE_PREFIX}{text}"), None)));
+        // A source whose patterns were edited, or expanded differently by a shell, is not new.
+        let used = selection.patterns.iter().zip(&since).filter(|(_, since)| since.is_some());
+        let used: HashSet<usize> = used.map(|(pattern, _)| pattern.source).collect();
+        let backlog = Backlog::new(&selection, saved, |source| times.is_empty() && !used.contains(&source));
         // A new pattern that selects known logs replaces an old one, so what was rotated in between is still wanted.
         if let Some(replaced) = times.into_values().max() {
             for index in origins.filter_map(|origin| selection.pattern_of(origin)) {
@@ -89,6 +98,7 @@ impl Discovery {
             .map_or(OPEN_FILES_MAX, |half| half.min(OPEN_FILES_MAX));
         Self {
             since,
+            backlog,
             selection,
             descriptors: Descriptors { open: 0, most },
             own_files: own_files.map(|metadata| FileId::of(&metadata).inode).collect(),
@@ -97,6 +107,7 @@ impl Discovery {
             families: HashMap::new(),
             pending: HashMap::new(),
             disturbed: HashSet::new(),
+            defers_copies: false,
             next_survey: None,
             next_full_survey: None,
         }
@@ -132,11 +143,22 @@ impl Discovery {
         };
         let mut due: HashSet<PathBuf> =
             self.pending.iter().filter(|(_, pending)| is_due(pending)).map(|(family, _)| family.clone()).collect();
-        if is_survey_due || is_poll_due && !self.disturbed.is_empty() {
+        let is_surveying = is_survey_due || is_poll_due && !self.disturbed.is_empty();
+        if is_surveying {
             self.survey(logs, &mut due, clock, &mut sink.report);
         }
-        if !due.is_empty() {
-            self.resolve(logs, &due, now, &mut sink.report);
+        self.examiner.renew_budget();
+        if is_first || !due.is_empty() {
+            self.resolve(logs, &due, clock, &mut sink.report);
+            let unknown = self.families.values().flatten().filter(|member| !logs.has(member.id));
+            self.backlog.settle(unknown, &self.selection, sink);
+        }
+        if is_surveying {
+            self.defers_copies = !self.defers_copies && !self.disturbed.is_empty();
+        }
+        if !self.defers_copies {
+            let (examiner, sources) = (&mut self.examiner, &self.selection.sources);
+            CopyFinder { logs, examiner, sources, report: &mut sink.report, clock }.run(is_surveying);
         }
         if is_first {
             self.warn_of_unmatched_patterns(&mut sink.report);
@@ -259,7 +281,8 @@ impl Discovery {
         }
     }
 
-    fn resolve(&mut self, logs: &mut Registry, due: &HashSet<PathBuf>, now: Instant, report: &mut Report) {
+    fn resolve(&mut self, logs: &mut Registry, due: &HashSet<PathBuf>, clock: Clock, report: &mut Report) {
+        let now = clock.instant;
         let mut keys: HashMap<&PathBuf, Vec<u64>> = HashMap::new();
         for (key, log) in logs.iter() {
             if let Some(family) = due.get(&log.family) {
@@ -277,15 +300,27 @@ impl Discovery {
                 log.rename(None, true, now, report);
             }
         }
-        self.examiner.renew_budget();
         // If a file has changed since the listing, so may the others. That family is examined after the next listing.
         for family in due.iter().filter(|family| !self.disturbed.contains(*family)) {
             let members = self.families.get(family).map_or(&[][..], Vec::as_slice);
             let keys = keys.remove(family).unwrap_or_default();
             let is_wanted = |member: &Member| is_wanted(member, &self.since, &self.own_files);
             let (examiner, selection, pending) = (&mut self.examiner, &self.selection, Pending::default());
-            let pending = Resolver { logs, examiner, selection, report, now, family, keys, pending, seekers: 0 }
-                .resolve(members, is_wanted);
+            let (backlog, since) = (&mut self.backlog, &self.since);
+            let pending = Resolver {
+                logs,
+                examiner,
+                selection,
+                report,
+                backlog,
+                since,
+                clock,
+                family,
+                keys,
+                pending,
+                seekers: 0,
+            }
+            .resolve(members, is_wanted);
             mark_superseded(logs, members, now);
             if pending.is_scanning || pending.is_undecided || !pending.watched.is_empty() {
                 self.pending.insert(family.clone(), pending);

@@ -84,6 +84,15 @@ impl Beginning {
         self.0.len()
     }
 
+    pub(super) fn hashes(&self) -> &[u32] {
+        &self.0
+    }
+
+    /// Returns the number of bytes that the last hash covers.
+    pub(super) fn length(&self) -> u64 {
+        (1 << self.depth().min(FINGERPRINT_BYTES.ilog2() as usize + 1)) / 2
+    }
+
     /// Returns true if the texts are equal as far as both are known.
     pub(super) fn agrees_with(&self, other: &Self) -> bool {
         self.0.iter().zip(&other.0).all(|(one, other)| one == other)
@@ -114,6 +123,17 @@ impl Mark {
     pub(super) fn after(bytes: &[u8], offset: u64) -> Self {
         let length = bytes.len().min(FINGERPRINT_BYTES).min(usize::try_from(offset).unwrap_or(usize::MAX));
         Self { offset, length: length as u16, hash: xxh3_64(&bytes[bytes.len() - length..]) }
+    }
+
+    /// Returns the mark at `offset` in a file whose text begins at `start`. Fails with `NotFound` if the file has shrunk.
+    pub(super) fn of_file(file: &File, start: u64, offset: u64) -> io::Result<Self> {
+        let from = offset.saturating_sub(FINGERPRINT_BYTES as u64).max(start).min(offset);
+        let bytes = read_at(file, from, (offset - from) as usize)?;
+        if from + bytes.len() as u64 == offset {
+            Ok(Self::after(&bytes, offset))
+        } else {
+            Err(io::ErrorKind::NotFound.into())
+        }
     }
 
     pub(super) fn is_valid(self) -> bool {

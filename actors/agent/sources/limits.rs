@@ -29,6 +29,12 @@ pub(super) const ROTATED_QUIET_TIME: Duration = Duration::from_secs(60);
 pub(super) const MISSING_TIME_MAX: Duration = Duration::from_secs(10);
 /// How many surveys must have missed it too. A stalled process has not looked for a copy, and would take that for a new text.
 pub(super) const MISSING_SURVEYS_MIN: u8 = 4;
+/// For this many surveys, a missing text is sought only under the rotated names of its file, which are better evidence.
+pub(super) const OWN_FAMILY_SURVEYS: u8 = 2;
+/// How long a new file that repeats another waits for rotation to truncate or delete that one.
+pub(super) const COPY_WAIT: Duration = Duration::from_secs(5);
+/// The wait if that one was deleted or moved away, but is still open.
+pub(super) const COPY_WAIT_MAX: Duration = ROTATED_QUIET_TIME.saturating_mul(2);
 /// How long an archive with a broken end must stay unchanged to count as damaged rather than unfinished.
 pub(super) const UNFINISHED_ARCHIVE_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long the position of a missing file is kept, in case its file system is mounted again.
@@ -53,6 +59,8 @@ pub(super) const JOURNAL_BUFFER_BYTES: usize = 4 * MIB;
 
 /// The bytes at the start of a file, and before a position, that identify the content.
 pub(super) const FINGERPRINT_BYTES: usize = KIB;
+/// The most that different files are expected to have in common at their start.
+pub(super) const BANNER_BYTES_MAX: usize = 16 * KIB;
 /// The start of a file that is searched for a table's header.
 pub(super) const TABLE_HEADER_BYTES_MAX: usize = 16 * KIB;
 /// The number and size of the samples that are searched for a date that shows the order of day and month.
@@ -67,6 +75,10 @@ pub(super) const GONE_FILES_MAX: usize = 2_048;
 pub(super) const OPEN_FILES_MAX: usize = 4_096;
 /// The most archives that are read at once. A decoder can take several MiB.
 pub(super) const OPEN_ARCHIVES_MAX: usize = 2;
+/// The most logs with one beginning that a new file is compared with, so that a shared banner does not make the cost quadratic.
+pub(super) const ORIGINALS_MAX: usize = 32;
+/// The most skipped files that one message names.
+pub(super) const SKIPPED_NAMES_MAX: usize = 20;
 /// Each directory costs one system call per survey.
 pub(super) const DIRECTORIES_MAX: usize = 20_000;
 /// The most levels that `**` descends.
@@ -78,3 +90,4 @@ pub(super) const WARNINGS_QUEUED_MAX: usize = 100;
 pub(super) const WARNINGS_REMEMBERED_MAX: usize = 10_000;
 
 const _: () = assert!(FINGERPRINT_BYTES <= CHUNK_BYTES_MIN && CHUNK_BYTES_MAX <= BATCH_BYTES);
+const _: () = assert!(OWN_FAMILY_SURVEYS < MISSING_SURVEYS_MIN);

@@ -9,7 +9,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::content::{Content, End, first_text};
+use super::content::{Content, End, Examiner, Undecided, first_text};
+use super::copies::CopyCheck;
 use super::identity::{Beginning, FileId, Mark, SECOND, Stamp, read_at};
 use super::inflater::Inflater;
 use super::limits::{FINGERPRINT_BYTES, LINE_QUIET_TIME, MISSING_SURVEYS_MIN, MISSING_TIME_MAX, ROTATED_QUIET_TIME};
@@ -68,6 +69,7 @@ pub(super) struct Log {
     pub(super) has_news: bool,
     /// Whether the bytes after the last line break have been taken as a line.
     pub(super) is_tail_taken: bool,
+    pub(super) copy_check: CopyCheck,
     pub(super) changed_at: Instant,
     pub(super) file: Option<Arc<File>>,
     pub(super) inflater: Option<Box<Inflater>>,
@@ -89,6 +91,7 @@ impl Log {
             was_found: false,
             has_news: false,
             is_tail_taken: false,
+            copy_check: CopyCheck::Due,
             changed_at: now,
             file: None,
             inflater: None,
@@ -115,8 +118,13 @@ impl Log {
         self.is_missing() || self.is_deleted
     }
 
-    pub(super) fn is_at_its_path(&self) -> bool {
-        self.path.metadata().ok().zip(self.position.id).is_some_and(|(found, id)| id.may_be(FileId::of(&found)))
+    /// Returns true if the log must not be read before `copies.rs` has compared it with the others.
+    pub(super) fn may_be_copy(&self) -> bool {
+        let position = &self.position;
+        self.copy_check != CopyCheck::Done
+            && position.read_bytes() == 0
+            && position.held_bytes() == 0
+            && position.beginning.depth() > 0
     }
 
     pub(super) fn silence(&self, now: Instant) -> Duration {
@@ -130,6 +138,10 @@ impl Log {
     }
 
     pub(super) fn wants_reading(&self, now: Instant) -> bool {
+        self.has_unread_text(now) && !self.may_be_copy()
+    }
+
+    fn has_unread_text(&self, now: Instant) -> bool {
         let has_tail =
             || !self.is_tail_taken && self.position.unread_bytes() > 0 && self.is_over(now) && !self.position.is_binary;
         self.is_found() && self.source.is_some() && (self.has_news || has_tail())
@@ -142,6 +154,73 @@ impl Log {
             None => Arc::new(self.position.id.ok_or(Fault::Replaced)?.open(&self.path)?),
         };
         Ok(Arc::clone(self.file.insert(file)))
+    }
+
+    /// Runs `step` on the file, and leaves that open only if it was.
+    pub(super) fn with_file<T>(
+        &mut self,
+        step: impl FnOnce(&mut Self, &Arc<File>) -> Result<T, Fault>,
+    ) -> Result<T, Undecided> {
+        let was_open = self.file.is_some();
+        let result = self.open().and_then(|file| step(self, &file));
+        self.file.take_if(|_| !was_open);
+        result.map_err(|_| Undecided::Changing)
+    }
+
+    /// Returns the mark at the known end of the text.
+    pub(super) fn end(&mut self, examiner: &mut Examiner, now: Instant) -> Result<Mark, Undecided> {
+        let Some(id) = self.position.id.filter(|_| self.position.is_archive) else {
+            return self.with_file(|log, file| Ok(Mark::of_file(file, log.position.start, log.position.end)?));
+        };
+        let archive = examiner.content(&self.path, id, now)?;
+        Ok(examiner.end(&archive, now)?.mark)
+    }
+
+    /// Returns true if the text has the marked bytes at the mark's offset.
+    pub(super) fn has(&mut self, mark: Mark, examiner: &mut Examiner, now: Instant) -> Result<bool, Undecided> {
+        match self.position.id.filter(|_| self.position.is_archive) {
+            // An archive that has been deleted can only be compared by its length.
+            Some(_) if !self.is_listed => Ok(self.position.end == mark.offset),
+            Some(id) => {
+                let archive = examiner.content(&self.path, id, now)?;
+                examiner.has(&archive, mark, now)
+            }
+            None => self.with_file(|log, file| {
+                let has_it = mark.is_in_file(file)?;
+                // If the file has just been truncated, the answer is about another text.
+                log.verify().map(|()| has_it)
+            }),
+        }
+    }
+
+    /// Returns the unread bytes that a copy lacks if it ends at `end`.
+    pub(super) fn unread_after(&self, end: Mark) -> u64 {
+        self.position.end.saturating_sub(end.offset.max(self.position.mark.offset))
+    }
+
+    pub(super) fn report_loss_after(&self, end: Mark, report: &mut Report) {
+        if let lost @ 1.. = self.unread_after(end) {
+            report.lose(&self.position.origin, lost, "they were written after rotation had copied the file");
+        }
+    }
+
+    /// Continues a missing log, whose text this unread one has up to `end`.
+    pub(super) fn succeed(&mut self, original: Self, end: Mark, report: &mut Report) {
+        let (own, read) = (std::mem::take(&mut self.position), original.position);
+        report.counters.rotations += u64::from(!read.is_rotated);
+        self.position = Position {
+            origin: read.origin,
+            is_rotated: true,
+            not_before: read.not_before.min(own.not_before),
+            mark: if read.mark.offset > end.offset { end } else { read.mark },
+            encoding: read.encoding,
+            is_in_long_line: read.is_in_long_line,
+            table_header: read.table_header,
+            held: read.held,
+            ..own
+        };
+        (self.source, self.parser) = (original.source, original.parser);
+        (self.has_news, self.is_dirty) = (self.position.unread_bytes() > 0, true);
     }
 
     /// Records the name under which the file was found.
@@ -255,6 +334,6 @@ impl Log {
             Position { is_rotated: true, .. } => ROTATED_QUIET_TIME,
             _ => return false,
         };
-        !self.wants_reading(now) && self.silence(now) >= patience
+        !self.has_unread_text(now) && self.silence(now) >= patience
     }
 }

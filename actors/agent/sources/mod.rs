@@ -6,9 +6,9 @@
 //!
 //! | files | job |
 //! |---|---|
-//! | `settings`, `host`, `selection`, `glob` | what to read |
+//! | `settings`, `host`, `selection`, `glob`, `backlog` | what to read |
 //! | `tree`, `names`, `families`, `discovery` | which files there are |
-//! | `identity`, `content`, `inflater`, `rotation` | which text each file has |
+//! | `identity`, `content`, `inflater`, `rotation`, `copies` | which text each file has |
 //! | `log`, `position`, `registry` | the state of the logs |
 //! | `files`, `reading`, `text`, `assembler` | from bytes to records |
 //! | `journal`, `journalctl` | the journal |
@@ -17,8 +17,10 @@
 //! Everything runs on the caller's thread, except that one thread drains the pipe from `journalctl`.
 
 mod assembler;
+mod backlog;
 mod batch;
 mod content;
+mod copies;
 mod discovery;
 mod families;
 mod files;
@@ -55,7 +57,7 @@ pub use self::names::is_rotated_name;
 use self::report::Report;
 pub use self::report::{SourceCounters, SourceWarning};
 use self::selection::Selection;
-pub use self::settings::{FileSettings, JournalSettings, SettingsError, SourceSettings};
+pub use self::settings::{FileSettings, JournalSettings, SettingsError, SourceSettings, StartAt, StartOptions};
 
 /// The current time.
 #[derive(Clone, Copy, Debug)]

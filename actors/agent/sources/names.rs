@@ -107,6 +107,13 @@ pub(super) fn without_ending(name: &str) -> &str {
     ENDINGS.iter().find_map(|ending| name.strip_suffix(ending)).unwrap_or(name)
 }
 
+/// Returns true if the name in `path` has every word of the name in `log`, as `01-02_app.gz` has of `app.log`.
+pub(super) fn mentions(path: &str, log: &str) -> bool {
+    let (log, is_separator) = (file_name(log), |character: char| !character.is_alphanumeric());
+    let stem = log.rsplit_once('.').map_or(log, |(stem, _)| stem);
+    stem.split(is_separator).all(|word| file_name(path).split(is_separator).any(|other| other == word))
+}
+
 /// Returns the last level of a path.
 pub(super) fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)

@@ -4,6 +4,8 @@
 //! nothing is taken from a file that has lost the text.
 
 use std::fs::File;
+use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -13,12 +15,13 @@ use millpond_base::time::ObservedDateOrders;
 use millpond_decode::reader::{LegacyDecoder, ReadErrorKind};
 
 use super::assembler::{self, Assembler, Entries, OUTPUTS, Release};
-use super::content::{find_text, first_text};
+use super::content::{Undecided, find_text, first_text};
 use super::identity::{Beginning, Mark, read_at};
 use super::inflater::Inflater;
 use super::labels::Labeller;
 use super::limits::{
-    DATE_SAMPLE_BYTES, DATE_SAMPLES, FINGERPRINT_BYTES, INFLATED_BYTES_PER_CALL, TABLE_HEADER_BYTES_MAX,
+    CHUNK_BYTES_MIN, DATE_SAMPLE_BYTES, DATE_SAMPLES, FINGERPRINT_BYTES, INFLATED_BYTES_PER_CALL,
+    TABLE_HEADER_BYTES_MAX,
 };
 use super::log::{Fault, Log};
 use super::position::Position;
@@ -121,6 +124,27 @@ impl Log {
         Ok(())
     }
 
+    /// Moves an unread log to `end`, or to the start of a line that is still being written there.
+    pub(super) fn skip_to(&mut self, end: Mark, sources: &[FileSource], clock: Clock) -> Result<(), Undecided> {
+        self.with_file(|log, file| {
+            let position = &mut log.position;
+            let (_, text) = first_text(file, position.is_archive, TABLE_HEADER_BYTES_MAX)?;
+            let Some(encoding) = Encoding::of(&text).ok().filter(|_| position.beginning.depth() > 0) else {
+                return Ok(());
+            };
+            position.mark = if position.is_archive || position.is_rotated {
+                end
+            } else {
+                Mark::of_file(file, position.start, last_line_end(file, position.start..end.offset, encoding)?)?
+            };
+            // The text after a truncation inherits UTF-16 and the header. A short text may not show its header yet.
+            position.encoding = Some(encoding).filter(|_| encoding.is_wide() && position.is_distinctive());
+            (log.has_news, log.is_dirty) = (position.unread_bytes() > 0, true);
+            log.save_table_header(&text, encoding, sources, clock);
+            Ok(())
+        })
+    }
+
     /// Returns the encoding, or `None` if the file is not text or too short to tell.
     fn encoding(&mut self, file: &Arc<File>, turn: &mut Turn<'_>) -> Result<Option<Encoding>, Fault> {
         let (is_started, was_binary) = (self.position.read_bytes() > 0, self.position.is_binary);
@@ -148,10 +172,12 @@ impl Log {
             }
         };
         self.position.is_binary = false;
-        // Only an imported position is started without an encoding. It lacks the table's header too.
+        // An imported or skipped position is started without an encoding. The text before it shows that, and a table's header.
         if is_started {
-            self.position.encoding = Some(encoding);
-            self.save_table_header(&text, encoding, turn);
+            self.save_table_header(&text, encoding, turn.sources, turn.clock);
+            if let Some((parser, _)) = self.parser(turn).filter(|_| !encoding.is_wide()) {
+                parser.decoder.decode(encoding.whole_lines(&text), true);
+            }
         }
         Ok(Some(encoding))
     }
@@ -206,9 +232,8 @@ impl Log {
         let (clock, mut entries) = (turn.clock, Entries::new());
         let Some((parser, position)) = self.parser(turn) else { return };
         let was_table = parser.assembler.is_table();
-        let noticed = parser.decoder.notices().len();
         let text = if encoding.is_wide() { text.clone() } else { parser.decoder.decode(text.clone(), true) };
-        for notice in &parser.decoder.notices()[noticed..] {
+        for notice in parser.decoder.notices() {
             turn.sink.report.warn(format!("{}: {notice}", position.origin));
         }
         parser.assembler.feed(position, &text, clock, &mut entries);
@@ -228,15 +253,15 @@ impl Log {
         if let Some(file) = self.file.as_ref().filter(|_| may_have_header)
             && let Ok((_, first)) = first_text(file, self.position.is_archive, TABLE_HEADER_BYTES_MAX)
         {
-            self.save_table_header(&first, encoding, turn);
+            self.save_table_header(&first, encoding, turn.sources, clock);
         }
         self.position.encoding = Some(encoding);
         self.emit(entries, turn);
     }
 
-    fn save_table_header(&mut self, start: &[u8], encoding: Encoding, turn: &Turn<'_>) {
+    fn save_table_header(&mut self, start: &[u8], encoding: Encoding, sources: &[FileSource], clock: Clock) {
         let Some(source) = self.source else { return };
-        let (options, now) = (&turn.sources[source].parsing, turn.clock.unix_nanos);
+        let (options, now) = (&sources[source].parsing, clock.unix_nanos);
         let mut decoder = LegacyDecoder::new(options.encoding.filter(|_| !encoding.is_wide()));
         let first_lines = decoder.decode(encoding.whole_lines(start), true);
         if let Some(header) = assembler::table_header(options, &self.position.origin, &first_lines, now) {
@@ -298,6 +323,17 @@ impl Log {
             }
         }
     }
+}
+
+/// Returns the offset after the last line break in `text`, or its start.
+fn last_line_end(file: &File, text: Range<u64>, encoding: Encoding) -> io::Result<u64> {
+    let step = CHUNK_BYTES_MIN as u64;
+    for from in (0..text.end.saturating_sub(text.start).div_ceil(step)).rev().map(|chunk| text.start + chunk * step) {
+        if let Some(end) = encoding.line_end(&read_at(file, from, step.min(text.end - from) as usize)?, true) {
+            return Ok(from + end as u64);
+        }
+    }
+    Ok(text.start)
 }
 
 /// Returns whole lines from places throughout a file, starting with its first.

@@ -50,6 +50,10 @@ impl Registry {
         self.logs.values_mut()
     }
 
+    pub(super) fn get(&self, key: u64) -> Option<&Log> {
+        self.logs.get(&key)
+    }
+
     pub(super) fn get_mut(&mut self, key: u64) -> Option<&mut Log> {
         self.logs.get_mut(&key)
     }
@@ -79,9 +83,9 @@ impl Registry {
         key
     }
 
-    pub(super) fn remove(&mut self, key: u64) {
-        self.logs.remove(&key);
+    pub(super) fn remove(&mut self, key: u64) -> Option<Log> {
         self.removed.push(key);
+        self.logs.remove(&key)
     }
 
     /// Returns the log that may be in a file.

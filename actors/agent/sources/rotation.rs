@@ -2,14 +2,16 @@
 //!
 //! 1. It has the text of a log that lost its file, as after `copytruncate` or compression. The log continues there.
 //! 2. It is a copy, perhaps unfinished, of a log that still has its file. It is left alone and examined again later.
-//! 3. It has a new text, such as a file that was written and rotated while the agent was down. It becomes a log.
+//! 3. It has a new text, such as a file that was written and rotated while the agent was down. It becomes a log, which `copies.rs`
+//!    compares with those of other families.
 //!
 //! If several files begin with all that was read of a log, the choice between them does not matter: the same lines remain to be read.
 
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
+use super::Clock;
+use super::backlog::Backlog;
 use super::content::{Content, End, Examiner, Undecided};
 use super::families::Member;
 use super::identity::{SECOND, Stamp};
@@ -52,7 +54,10 @@ pub(super) struct Resolver<'r> {
     pub(super) examiner: &'r mut Examiner,
     pub(super) selection: &'r Selection,
     pub(super) report: &'r mut Report,
-    pub(super) now: Instant,
+    pub(super) backlog: &'r mut Backlog,
+    /// When each pattern was first used.
+    pub(super) since: &'r [Option<i64>],
+    pub(super) clock: Clock,
     pub(super) family: &'r Path,
     /// The family's logs.
     pub(super) keys: Vec<u64>,
@@ -73,7 +78,7 @@ impl Resolver<'_> {
             .collect();
         let mut strangers = Vec::new();
         for (member, is_wanted) in unknown.into_iter().filter(|(_, is_wanted)| *is_wanted || is_searching) {
-            match self.examiner.content(&member.path, member.id, self.now) {
+            match self.examiner.content(&member.path, member.id, self.clock.instant) {
                 Ok(content) => strangers.push(Stranger { member, content, is_wanted, is_settled: false }),
                 Err(error) if is_wanted => self.postpone(&member.path, error.into()),
                 Err(_) => {}
@@ -106,7 +111,7 @@ impl Resolver<'_> {
     }
 
     /// Adds the logs of other families that the strangers may come from, if this family has no original of its own. Rotation can move a
-    /// file to another directory, and give an archive any name.
+    /// file to another directory.
     fn add_distant_relatives(&mut self, members: &[Member], strangers: &[Stranger<'_>]) {
         let is_archive = |id| strangers.iter().any(|stranger| stranger.content.id == id && stranger.content.is_archive);
         if strangers.is_empty() || members.iter().any(|member| !member.has_rotated_name && !is_archive(member.id)) {
@@ -121,10 +126,7 @@ impl Resolver<'_> {
             *is_wanted
                 && position.beginning.depth() > 0
                 && content.beginning.agrees_with(&position.beginning)
-                && (is_namesake()
-                    || content.is_archive
-                        && content.beginning.extends(&position.beginning)
-                        && (log.is_leaving() || !log.is_at_its_path()))
+                && is_namesake()
         };
         let is_relative =
             |log: &Log| strangers.iter().any(|stranger| may_come_from(log, stranger)) && log.family != self.family;
@@ -164,7 +166,7 @@ impl Resolver<'_> {
         let log = &mut self.logs[key];
         if !undecided.is_empty() {
             if log.is_missing() {
-                log.whereabouts = Whereabouts::Missing { since: self.now, surveys: 0 };
+                log.whereabouts = Whereabouts::Missing { since: self.clock.instant, surveys: 0 };
             }
             // A file that is shorter than the position may turn out to be the only copy.
             let is_alike = |stranger: &Stranger<'_>| stranger.content.beginning.agrees_with(&log.position.beginning);
@@ -186,17 +188,16 @@ impl Resolver<'_> {
         let Some((index, end)) = best else { return false };
         let Stranger { member, content, is_settled, .. } = &mut strangers[index];
         *is_settled = true;
-        let lost = log.position.end.saturating_sub(end.mark.offset.max(log.position.mark.offset));
         if log.source.is_some() && log.position.gone_at.is_none() && !log.position.is_binary {
             if end.is_damaged {
-                self.report.lose(&member.path.to_string_lossy(), lost, "the archive is damaged");
-            } else if lost > 0 && is_certain {
-                self.report.lose(&log.position.origin, lost, "they were written after rotation had copied the file");
+                self.report.lose(&member.path.to_string_lossy(), log.unread_after(end.mark), "the archive is damaged");
+            } else if is_certain {
+                log.report_loss_after(end.mark, self.report);
             }
         }
         log.family = self.family.to_owned();
-        log.move_to(content, end, self.now);
-        self.logs.place(key, member, self.selection, self.now, self.report);
+        log.move_to(content, end, self.clock.instant);
+        self.logs.place(key, member, self.selection, self.clock.instant, self.report);
         true
     }
 
@@ -222,15 +223,21 @@ impl Resolver<'_> {
         {
             return Ok(None);
         }
-        let end = self.examiner.end(content, self.now)?;
+        let end = self.examiner.end(content, self.clock.instant)?;
         let has_text = if end.mark.offset >= position.mark.offset {
             let was_complete = position.is_archive && content.path != log.path;
-            (!was_complete || end.mark.offset == position.end) && self.examiner.has(content, position.mark, self.now)?
+            (!was_complete || end.mark.offset == position.end)
+                && self.examiner.has(content, position.mark, self.clock.instant)?
         } else {
             // Lines that are written between the copy and the truncation can have been read, although the copy lacks them.
             let written = position.not_before..=position.stamp.modified.saturating_add(COPY_DELAY_MAX);
+            // Without a truncation the last write is known, and a shorter file that was created after it is the next one, not a copy.
+            let is_next = position.vacated.is_none()
+                && !content.is_archive
+                && content.id.birth.is_some_and(|birth| birth >= position.stamp.modified);
             may_be_shorter
                 && !needs_proof
+                && !is_next
                 && position.beginning.depth().min(content.beginning.depth()) >= SHORTER_DEPTH_MIN
                 && (written.contains(&content.stamp.modified) || end.is_damaged)
         };
@@ -243,7 +250,7 @@ impl Resolver<'_> {
         let Some((origin, pattern)) = member.origin.as_ref().filter(|_| !self.logs.has(member.id)) else {
             return Ok(());
         };
-        let end = self.examiner.end(content, self.now)?;
+        let end = self.examiner.end(content, self.clock.instant)?;
         if self.is_copy(member, content, end, None)? {
             self.pending.watched.push((content.path.clone(), content.stamp));
             return Ok(());
@@ -252,7 +259,9 @@ impl Resolver<'_> {
             self.report.warn(format!("more than {FILES_MAX} files are selected: the others are not read"));
             return Ok(());
         }
-        if end.is_damaged {
+        let skipped =
+            self.backlog.reason_to_skip(member, content.stamp.modified, self.selection, self.since, self.clock);
+        if end.is_damaged && skipped.is_none() {
             self.report.lose(&member.path.to_string_lossy(), 0, "the archive is damaged");
         }
         let birth = content.id.birth.map_or(0, |birth| birth - birth.rem_euclid(SECOND));
@@ -269,11 +278,16 @@ impl Resolver<'_> {
             let earlier = &self.logs[*earlier].position;
             (position.table_header, position.encoding) = (earlier.table_header.clone(), earlier.encoding);
         }
-        let mut log = Log::new(position, Some(self.selection.patterns[*pattern].source), self.now);
+        let mut log = Log::new(position, Some(self.selection.patterns[*pattern].source), self.clock.instant);
         log.family = self.family.to_owned();
-        log.move_to(content, end, self.now);
+        log.move_to(content, end, self.clock.instant);
+        if let Some(reason) = skipped {
+            log.rename(Some(&member.path), !member.is_current, self.clock.instant, self.report);
+            log.skip_to(end.mark, &self.selection.sources, self.clock)?;
+            self.backlog.note_skipped(&log.position, reason);
+        }
         let key = self.logs.insert(log);
-        self.logs.place(key, member, self.selection, self.now, self.report);
+        self.logs.place(key, member, self.selection, self.clock.instant, self.report);
         self.keys.push(key);
         Ok(())
     }
@@ -308,23 +322,7 @@ impl Resolver<'_> {
             if log.is_missing() || !is_related || !is_alike || content.stamp.modified < position.not_before {
                 continue;
             }
-            let has_it = match position.id.filter(|_| position.is_archive) {
-                // An archive that has been deleted can only be compared by its length.
-                Some(_) if !log.is_listed => position.end == end.mark.offset,
-                Some(id) => {
-                    let archive = self.examiner.content(&log.path, id, self.now)?;
-                    self.examiner.has(&archive, end.mark, self.now)?
-                }
-                None => {
-                    let was_open = log.file.is_some();
-                    let has_it = log.open().and_then(|file| Ok(end.mark.is_in_file(&file)?));
-                    // If the log's file has just been truncated, this file is where the log continues.
-                    let has_it = has_it.and_then(|has_it| log.verify().map(|()| has_it));
-                    log.file.take_if(|_| !was_open);
-                    has_it.map_err(|_| Undecided::Changing)?
-                }
-            };
-            if has_it {
+            if log.has(end.mark, self.examiner, self.clock.instant)? {
                 return Ok(true);
             }
         }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::glob::{self, Glob, Part};
 use super::host;
-use super::settings::{SettingsError, SourceSettings};
+use super::settings::{SettingsError, SourceSettings, StartOptions};
 use crate::input::ParseOptions;
 
 /// A set of files, ready for use.
@@ -13,6 +13,7 @@ use crate::input::ParseOptions;
 pub(super) struct FileSource {
     pub(super) labels: Vec<(String, String)>,
     pub(super) parsing: ParseOptions,
+    pub(super) start: StartOptions,
     pub(super) is_literal: bool,
     exclusions: Vec<Glob>,
 }
@@ -54,7 +55,13 @@ impl Selection {
                 exclusions.extend(parse(&if is_anywhere { format!("/**/{text}") } else { rest.to_owned() }, &base)?);
             }
             let (labels, parsing) = (settings.labels_with(&files.labels)?, files.parsing.clone());
-            selection.sources.push(FileSource { labels, parsing, is_literal: files.is_literal, exclusions });
+            selection.sources.push(FileSource {
+                labels,
+                parsing,
+                start: files.start,
+                is_literal: files.is_literal,
+                exclusions,
+            });
             for text in &files.paths {
                 let (base, text) = without_parents(text, &base);
                 let globs = globs_of(text, files.is_literal, &base)?;

@@ -1,10 +1,13 @@
 //! The settings that say what to read.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use millpond_base::label::is_label_name;
 use millpond_base::limits::{LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX};
+use millpond_base::units::{DURATION_SYNTAX, parse_duration};
 use serde::Deserialize;
 
 use crate::input::{DateOrderArg, InputFormatArg, ParseOptions};
@@ -32,8 +35,46 @@ pub struct FileSettings {
     pub exclude: Vec<String>,
     pub labels: BTreeMap<String, String>,
     pub parsing: ParseOptions,
+    pub start: StartOptions,
     /// Whether `paths` are only names of files, and records get the default labels of `millpond send`.
     pub is_literal: bool,
+}
+
+/// Where the files that exist at a source's first start are read from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StartAt {
+    Beginning,
+    End,
+}
+
+// A doc comment here would replace the description of the command that includes these flags.
+#[derive(clap::Args, Clone, Copy, Debug, Default)]
+pub struct StartOptions {
+    /// Where to start in the files that exist at the first start; later files are always read whole [default: beginning]
+    #[arg(long, value_enum, value_name = "PLACE")]
+    pub start_at: Option<StartAt>,
+    /// Skip files last written more than this long ago, such as 7d, and before the first start; lines added to them are read
+    #[arg(long, value_name = "DURATION", value_parser = age)]
+    pub ignore_older: Option<Duration>,
+}
+
+impl StartOptions {
+    /// Takes what is not set from `defaults`.
+    pub fn or(self, defaults: Self) -> Self {
+        Self {
+            start_at: self.start_at.or(defaults.start_at),
+            ignore_older: self.ignore_older.or(defaults.ignore_older),
+        }
+    }
+}
+
+fn age(text: &str) -> Result<Duration, String> {
+    match parse_duration(text) {
+        // Other shippers take zero for "no limit", and here it would skip everything.
+        Some(Duration::ZERO) => Err("must be more than zero; leave it out to read files of any age".to_owned()),
+        age => age.ok_or_else(|| format!("expected {DURATION_SYNTAX}")),
+    }
 }
 
 /// How [`FileSettings`] are written in a configuration file.
@@ -49,21 +90,33 @@ struct FileTable {
     date_order: Option<DateOrderArg>,
     time_format: Option<String>,
     encoding: Option<String>,
+    start_at: Option<StartAt>,
+    ignore_older: Option<String>,
+}
+
+fn parsed<T, E: Display>(
+    key: &str,
+    text: Option<String>,
+    parse: fn(&str) -> Result<T, E>,
+) -> Result<Option<T>, String> {
+    text.as_deref().map(parse).transpose().map_err(|why| format!("{key}: {why}"))
 }
 
 impl TryFrom<FileTable> for FileSettings {
     type Error = String;
 
     fn try_from(table: FileTable) -> Result<Self, String> {
-        let FileTable { paths, exclude, labels, format, multiline, timezone, date_order, time_format, encoding } =
-            table;
-        let multiline = multiline.map(|text| text.parse()).transpose().map_err(|why| format!("multiline: {why}"))?;
-        let timezone = timezone.map(|text| text.parse()).transpose().map_err(|why| format!("timezone: {why}"))?;
-        let time_format =
-            time_format.map(|text| text.parse()).transpose().map_err(|why| format!("time_format: {why}"))?;
-        let encoding = encoding.map(|text| text.parse()).transpose().map_err(|why| format!("encoding: {why}"))?;
-        let parsing = ParseOptions { format, multiline, timezone, date_order, time_format, encoding };
-        Ok(Self { paths, exclude, labels, parsing, is_literal: false })
+        let parsing = ParseOptions {
+            format: table.format,
+            multiline: parsed("multiline", table.multiline, str::parse)?,
+            timezone: parsed("timezone", table.timezone, str::parse)?,
+            date_order: table.date_order,
+            time_format: parsed("time_format", table.time_format, str::parse)?,
+            encoding: parsed("encoding", table.encoding, str::parse)?,
+        };
+        let start =
+            StartOptions { start_at: table.start_at, ignore_older: parsed("ignore_older", table.ignore_older, age)? };
+        Ok(Self { paths: table.paths, exclude: table.exclude, labels: table.labels, parsing, start, is_literal: false })
     }
 }
 

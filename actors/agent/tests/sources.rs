@@ -2,6 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "sources/backlog.rs"]
+mod backlog;
+#[path = "sources/copies.rs"]
+mod copies;
 #[path = "sources/follower.rs"]
 mod follower;
 #[path = "sources/input.rs"]

@@ -227,3 +227,8 @@ impl Follower {
 pub(crate) fn numbered(numbers: std::ops::Range<usize>) -> String {
     numbers.map(|number| format!("line {number:07} of the application's log\n")).collect()
 }
+
+/// Returns a timestamp that differs for each number.
+pub(crate) fn timestamp(number: usize) -> String {
+    format!("2026-01-21T{:02}:{:02}:{:02}Z", number / 3_600, number / 60 % 60, number % 60)
+}

@@ -8,7 +8,7 @@ use std::io::Write as _;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use crate::follower::Follower;
+use crate::follower::{Follower, timestamp};
 
 #[derive(Clone, Copy, Debug)]
 enum Rotation {
@@ -38,6 +38,8 @@ enum Event {
     /// The process stalls between looking for changes and reading.
     Stall,
     Crash,
+    /// Another program starts a file with the same banner and this many lines.
+    Lookalike(usize),
 }
 
 #[derive(Clone, Debug)]
@@ -49,6 +51,8 @@ struct Setup {
     /// How many rotated files stay uncompressed, if any are compressed.
     uncompressed: Option<usize>,
     is_dated: bool,
+    /// A name for rotated files that does not show their original, with `#` for a number.
+    foreign_name: Option<&'static str>,
     /// The lines with which every file begins.
     banner_lines: usize,
     is_appending: bool,
@@ -79,12 +83,30 @@ struct World {
     rotated: VecDeque<bool>,
     steps: VecDeque<Step>,
     written: Vec<String>,
+    /// How long the current rotation has taken.
+    rotation_millis: u64,
 }
 
 impl World {
     fn name(&self, age: usize, count: usize, is_compressed: bool) -> String {
         let suffix = if self.setup.is_dated { format!("-2026{:04}", count - age) } else { format!(".{}", age + 1) };
-        format!("{}app.log{suffix}{}", self.setup.old_directory, if is_compressed { ".gz" } else { "" })
+        let name = match self.setup.foreign_name {
+            Some(name) => name.replace('#', &(count - age).to_string()),
+            None => format!("app.log{suffix}"),
+        };
+        format!("{}{name}{}", self.setup.old_directory, if is_compressed { ".gz" } else { "" })
+    }
+
+    /// Returns the next lines as bytes, and records them as written.
+    fn text(&mut self, has_banner: bool, count: usize, tag: &str) -> Vec<u8> {
+        let banner =
+            (0..self.setup.banner_lines).filter(|_| has_banner).map(|line| format!("banner {line:03} of each file"));
+        let start = |number| self.setup.foreign_name.map(|_| timestamp(number) + " ").unwrap_or_default();
+        let line = |number| format!("{}{number} {tag}{}", start(number), "x".repeat(number % 7 * 30));
+        let lines: Vec<String> = banner.chain((self.written.len()..).take(count).map(line)).collect();
+        let text: String = lines.iter().flat_map(|line| [line, "\n"]).collect();
+        self.written.extend(lines);
+        if self.setup.is_utf16 { text.encode_utf16().flat_map(u16::to_le_bytes).collect() } else { text.into_bytes() }
     }
 
     fn write(&mut self, count: usize) {
@@ -93,23 +115,12 @@ impl World {
         if self.steps.iter().any(|step| matches!(step, Step::Truncate)) {
             return;
         }
-        let banner = (0..self.setup.banner_lines)
-            .filter(|_| self.is_at_start)
-            .map(|line| format!("banner {line:03} of each file"));
-        let lines =
-            (self.written.len()..).take(count).map(|number| format!("{number} {}", "x".repeat(number % 7 * 30)));
-        let lines: Vec<String> = banner.chain(lines).collect();
-        let text = lines.join("\n") + "\n";
-        let bytes = if self.setup.is_utf16 {
-            text.encode_utf16().flat_map(u16::to_le_bytes).collect()
-        } else {
-            text.into_bytes()
-        };
         if self.writer.is_none() && is_reopening {
             return;
         }
+        // Without a rotated name, it takes two timestamps to tell a copy from a banner.
+        let bytes = self.text(self.is_at_start, count + usize::from(self.setup.foreign_name.is_some()), "");
         self.open().write_all(&bytes).unwrap();
-        self.written.extend(lines);
         self.is_at_start = false;
     }
 
@@ -160,6 +171,7 @@ impl World {
 
     fn rotate(&mut self) {
         if self.steps.is_empty() {
+            self.rotation_millis = 0;
             self.plan_rotation();
         }
         let follower = &self.follower;
@@ -193,7 +205,19 @@ impl World {
     }
 
     fn apply(&mut self, event: Event) {
+        if let Event::Read { millis } | Event::Discover { millis } = event {
+            self.rotation_millis += millis;
+        }
+        // A copy without a rotated name waits only five seconds for its original to go.
+        if self.setup.foreign_name.is_some() && (self.rotation_millis >= 5_000 || matches!(event, Event::Stall)) {
+            self.finish_rotation();
+        }
         match event {
+            Event::Lookalike(count) => {
+                let name = format!("other{}.log", self.written.len());
+                let bytes = self.text(true, count, "other");
+                self.follower.append(&name, bytes);
+            }
             Event::Write(count) => self.write(count),
             Event::Rotate => self.rotate(),
             Event::RotateFully => {
@@ -232,12 +256,19 @@ fn setups() -> impl Strategy<Value = Setup> {
             rotation,
             uncompressed,
             is_dated,
+            foreign_name: None,
             banner_lines,
             is_appending,
             is_utf16,
             open_files_max,
         },
     )
+}
+
+fn foreign_setups() -> impl Strategy<Value = Setup> {
+    let rotating = setups().prop_filter("the original stays", |setup| !matches!(setup.rotation, Rotation::Copy));
+    (rotating, proptest::sample::select(&["kept#.log", "2027010#_app.log", "saved-2027010#.txt"][..]))
+        .prop_map(|(setup, name)| Setup { pattern: "", is_dated: true, foreign_name: Some(name), ..setup })
 }
 
 fn events() -> impl Strategy<Value = Event> {
@@ -259,27 +290,44 @@ fn config() -> ProptestConfig {
     ProptestConfig { rng_seed, failure_persistence: None, ..config }
 }
 
+/// Plays a history, and checks that each line is read once.
+fn play(setup: Setup, events: Vec<Event>) -> Result<Follower, TestCaseError> {
+    let mut follower = Follower::new(&[setup.pattern]);
+    follower.open_files_max = setup.open_files_max;
+    follower.run(1);
+    let (rotated, steps, written) = Default::default();
+    let mut world =
+        World { setup, follower, writer: None, is_at_start: true, rotated, steps, written, rotation_millis: 0 };
+    events.into_iter().for_each(|event| world.apply(event));
+    world.finish_rotation();
+    world.follower.settle();
+    world.follower.crash();
+    world.follower.settle();
+
+    let mut surplus = BTreeMap::<&str, i32>::new();
+    world.follower.lines().into_iter().for_each(|line| *surplus.entry(line).or_default() += 1);
+    world.written.iter().for_each(|line| *surplus.entry(line).or_default() -= 1);
+    let wrong: Vec<_> = surplus.into_iter().filter(|(_, surplus)| *surplus != 0).take(3).collect();
+    prop_assert_eq!(wrong, []);
+    Ok(world.follower)
+}
+
 proptest! {
     #![proptest_config(config())]
 
     #[test]
     fn every_line_is_read_once_whatever_happens_to_files_and_agent(setup in setups(), events in proptest::collection::vec(events(), 0..60)) {
-        let mut follower = Follower::new(&[setup.pattern]);
-        follower.open_files_max = setup.open_files_max;
-        follower.run(1);
-        let (rotated, steps, written) = Default::default();
-        let mut world = World { setup, follower, writer: None, is_at_start: true, rotated, steps, written };
-        events.into_iter().for_each(|event| world.apply(event));
-        world.finish_rotation();
-        world.follower.settle();
-        world.follower.crash();
-        world.follower.settle();
+        let follower = play(setup, events)?;
+        prop_assert_eq!(follower.losses(), [""; 0]);
+    }
 
-        let mut surplus = BTreeMap::<&str, i32>::new();
-        world.follower.lines().into_iter().for_each(|line| *surplus.entry(line).or_default() += 1);
-        world.written.iter().for_each(|line| *surplus.entry(line).or_default() -= 1);
-        let wrong: Vec<_> = surplus.into_iter().filter(|(_, surplus)| *surplus != 0).take(3).collect();
-        prop_assert_eq!(wrong, []);
-        prop_assert_eq!(world.follower.losses(), [""; 0]);
+    #[test]
+    fn copies_of_any_name_are_told_from_files_that_begin_alike(
+        setup in foreign_setups(),
+        events in proptest::collection::vec(prop_oneof![8 => events(), 1 => (0..4_usize).prop_map(Event::Lookalike)], 0..60),
+    ) {
+        for stored in play(setup, events)?.stored.iter().filter(|stored| stored.line.contains("other")) {
+            prop_assert!(stored.labels.contains("other"), "{stored:?}");
+        }
     }
 }

@@ -162,6 +162,8 @@ fn mistakes_in_the_settings_are_named() {
         ("[[files]]\npath = ['a']", "unknown field `path`"),
         ("[[files]]\npaths = ['a']\nmultiline = '('", "multiline:"),
         ("[[files]]\npaths = ['a']\nmultiline = 'a'\nformat = 'plain'", "never joins"),
+        ("[[files]]\npaths = ['/a']\nignore_older = 'old'", "ignore_older: expected"),
+        ("[[files]]\npaths = ['/a']\nignore_older = '0s'", "more than zero"),
         ("[journal]\nlabels = { 'a-b' = 'c' }", "not a label name"),
     ];
     for (text, expected) in cases {

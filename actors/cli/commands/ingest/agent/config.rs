@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args as ClapArgs;
 use millpond_agent::input::ParseOptions;
-use millpond_agent::sources::{FileSettings, JournalSettings, SourceSettings};
+use millpond_agent::sources::{FileSettings, JournalSettings, SourceSettings, StartOptions};
 use serde::Deserialize;
 
 use super::state;
@@ -30,6 +30,8 @@ pub(super) struct SourceArgs {
     /// Add a label to every record; can be repeated, and overrides a label of the same name in the input
     #[arg(long = "label", short, value_name = "NAME=VALUE", value_parser = label_argument)]
     labels: Vec<(String, String)>,
+    #[command(flatten)]
+    start: StartOptions,
     #[command(flatten)]
     parsing: ParseOptions,
 }
@@ -77,7 +79,10 @@ impl SourceArgs {
             files.iter_mut().for_each(|files| files.parsing = self.parsing.clone());
         }
         let excluded = [self.exclude.clone(), state::own_files(state_dir)].concat();
-        files.iter_mut().for_each(|files| files.exclude.extend(excluded.iter().cloned()));
+        for files in &mut files {
+            files.exclude.extend(excluded.iter().cloned());
+            files.start = files.start.or(self.start);
+        }
         Ok(SourceSettings { files, journal, labels, host })
     }
 }
@@ -85,6 +90,7 @@ impl SourceArgs {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use millpond_agent::sources::StartAt;
 
     use super::*;
 
@@ -109,6 +115,14 @@ mod tests {
         assert_eq!(found.files.iter().map(|files| &files.paths[0]).collect::<Vec<_>>(), ["/a/*.log", "/b"]);
         assert_eq!(found.files[0].exclude, ["*.tmp", "/state/lock", "/state/spool/*"]);
         assert!(found.journal.is_none());
+    }
+
+    #[test]
+    fn start_flags_apply_to_every_source_without_its_own_setting() {
+        let config = "[[files]]\npaths = ['/a']\nstart_at = 'beginning'";
+        let found = settings(config, &["/b", "--start-at", "end", "--ignore-older", "7d"]).unwrap().files;
+        assert_eq!([found[0].start.start_at, found[1].start.start_at], [StartAt::Beginning, StartAt::End].map(Some));
+        assert!(found.iter().all(|files| files.start.ignore_older.is_some()));
     }
 
     #[test]

@@ -39,6 +39,7 @@ const PUSH_PATH: &str = "/loki/api/v1/push";
   millpond agent                              this host's logs: /var/log, containers and the journal
   millpond agent '/var/log/app/*.log'         a glob; quote it, so that new files are found
   millpond agent --journal -l env=prod /logs  the journal and a directory, with a label
+  millpond agent --start-at end /logs         only lines that are written from now on
   millpond agent --node a:3100 --node b:3100  balance over two nodes
   millpond agent --config agent.toml --listen 127.0.0.1:3110
 
@@ -48,10 +49,11 @@ A configuration file gives each source its own labels and parsing:
   paths = ["/var/log/shop/*.log"]
   labels = { service_name = "shop" }
   multiline = '^\d{4}-'
+  ignore_older = "7d"
   [journal]
   units = ["nginx.service"]
 
-Files are read from their start, and parsed as by `millpond send`. Each batch is written to a spool in the state directory before it is
+Files are parsed as by `millpond send`. Each batch is written to a spool in the state directory before it is
 sent, so a crash or an outage of the cluster neither loses nor doubles lines. When the spool is full, reading pauses.
 To send everything again, stop the agent and delete the state directory.
 
