@@ -9,6 +9,7 @@
 //!
 //! `GOLDEN=write` regenerates the responses. Review the diff before you commit it.
 
+mod encodings;
 mod heartbeat;
 mod normalization;
 mod record_loss;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{ConfigError, check_range};
 use crate::access::{AUDIT_TENANT, check_tenant};
 use crate::limits;
+use crate::reader::LegacyEncoding;
 use crate::time::DefaultTimeZone;
 
 /// The protocol of an additional listener.
@@ -76,6 +77,8 @@ pub struct ListenerConfig {
     /// Whether to replace every record's timestamp with its arrival time.
     #[serde(default)]
     pub arrival_time: bool,
+    /// The encoding of syslog, GELF or JSON lines. Defaults to UTF-8.
+    pub encoding: Option<String>,
 }
 
 /// The security settings of the node's main HTTP port.
@@ -146,6 +149,15 @@ impl ListenerConfig {
                 self.timezone.as_ref().is_some_and(|name| name.parse::<DefaultTimeZone>().is_err()),
                 "`timezone` must be a name such as \"Europe/Berlin\" or \"UTC\", or an offset such as \"+08:00\"",
             ),
+            (
+                self.encoding.is_some() && (is_http || is_kafka || self.protocol == ListenerProtocol::Forward),
+                "`encoding` is only for syslog, GELF and JSON lines",
+            ),
+            (
+                self.encoding.as_ref().is_some_and(|name| name.parse::<LegacyEncoding>().is_err()),
+                "`encoding` must be a name such as \"gbk\", \"shift_jis\" or \"windows-1251\". UTF-16 and ISO-2022 are not \
+                 supported, because framing needs ASCII",
+            ),
             (self.labels.len() > limits::LABELS_MAX, "`labels` lists more labels than a stream may have"),
             (
                 self.protocol.is_udp() && (node.authentication || node.tls) && !self.insecure,
@@ -186,6 +198,18 @@ mod tests {
             |zone| error_message("", &format!("protocol = 'syslog', address = '127.0.0.1:514', timezone = '{zone}'"));
         assert_eq!(["Asia/Shanghai", "UTC", "-03:00"].map(of), ["", "", ""]);
         assert!(of("Mars/Olympus").contains("`timezone` must be"));
+    }
+
+    #[test]
+    fn only_a_text_listener_accepts_an_encoding_and_only_one_that_can_be_framed() {
+        let of = |protocol: &str, name: &str| {
+            error_message("", &format!("protocol = '{protocol}', address = '127.0.0.1:514', encoding = '{name}'"))
+        };
+        assert_eq!([of("syslog", "GBK"), of("gelf-udp", "cp932"), of("json-lines", "utf-8")], ["", "", ""]);
+        assert!(
+            ["utf-16le", "iso-2022-jp", "klingon"].iter().all(|name| of("syslog", name).contains("must be a name"))
+        );
+        assert!(["http", "forward", "kafka"].iter().all(|protocol| of(protocol, "gbk").contains("is only for syslog")));
     }
 
     #[test]

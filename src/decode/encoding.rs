@@ -1,6 +1,7 @@
 //! Detects text encodings and converts input to UTF-8. Supports UTF-8, UTF-16 and Windows-1252, and for files also `legacy_encoding.rs`.
 
 use bytes::Bytes;
+use encoding_rs::WINDOWS_1252;
 use millpond_base::record::SharedText;
 
 use crate::legacy_encoding::LegacyDecoder;
@@ -156,20 +157,8 @@ pub(crate) fn text(bytes: &Bytes) -> SharedText {
     if has_utf8 {
         return String::from_utf8_lossy(&bytes).into_owned().into();
     }
-    let text: String = bytes.iter().map(|byte| windows_1252(*byte)).collect();
-    text.into()
-}
-
-/// Decodes a Windows-1252 byte.
-fn windows_1252(byte: u8) -> char {
-    const HIGH: [char; 32] = [
-        '€', '\u{fffd}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{fffd}', 'Ž', '\u{fffd}',
-        '\u{fffd}', '‘', '’', '“', '”', '•', '–', '—', '˜', '™', 'š', '›', 'œ', '\u{fffd}', 'ž', 'Ÿ',
-    ];
-    match byte {
-        0x80..=0x9f => HIGH[usize::from(byte - 0x80)],
-        _ => char::from(byte),
-    }
+    // The five unassigned bytes would become control characters.
+    WINDOWS_1252.decode_without_bom_handling(&bytes).0.replace(|c| matches!(c, '\u{80}'..='\u{9f}'), "\u{fffd}").into()
 }
 
 #[cfg(test)]
@@ -195,7 +184,7 @@ mod tests {
     #[test]
     fn lines_are_decoded_as_utf8_or_windows_1252() {
         let text = |bytes: &'static [u8]| text(&Bytes::from_static(bytes)).as_str().to_owned();
-        assert_eq!(text(b"Gr\xf6\xdfe 5 \x80"), "Größe 5 €");
+        assert_eq!(text(b"Gr\xf6\xdfe 5 \x80\x81"), "Größe 5 €\u{fffd}");
         assert_eq!(text("Größe".as_bytes()), "Größe");
         assert_eq!(text(b"Gr\xc3\xb6\xc3"), "Grö\u{fffd}", "a line truncated within a character");
         assert_eq!(text(b"\0\0\0after a gap"), "after a gap");

@@ -30,9 +30,11 @@ use crate::security::tls::{self, MaybeTlsStream, NodeTlsContext};
 
 impl BoundPort {
     fn relay(&self, framing: MessageFraming, ingest: &IngestHandler) -> IngestRelay {
+        let encoding = self.settings.encoding.as_deref();
         let preset = DecodeOptions {
             labels: self.settings.labels.clone(),
             times: self.time_settings(),
+            encoding: encoding.map(|name| name.parse().expect("the encoding was validated with the node file")),
             ..DecodeOptions::default()
         };
         IngestRelay::new(ingest.clone(), framing, self.settings.tenant.as_deref().unwrap_or(SINGLE_TENANT), preset)

@@ -19,6 +19,7 @@ use millpond_base::record::SharedText;
 
 use super::collector::RecordCollector;
 use super::document::{self, each_document, take_time};
+use super::options::MessageTranscoder;
 use super::{
     ContentEncoding, MessageFramer, MessageFraming, ProtocolError, RejectionReason, RequestBodyFormat, decompress_body,
     validate,
@@ -57,7 +58,11 @@ fn raw_record(mut message: JsonObjectMembers, collector: &RecordCollector<'_>) -
     Ok(raw_record)
 }
 
-pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
+pub(super) fn decode(
+    body: &Bytes,
+    transcoder: &mut MessageTranscoder,
+    collector: &mut RecordCollector<'_>,
+) -> Result<(), ProtocolError> {
     if !collector.options.lenient && memchr::memchr(0, body).is_none() {
         return each_document(body, |message| {
             collector.add(message.and_then(|message| raw_record(message, collector))).map(drop)
@@ -71,7 +76,7 @@ pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Resul
         if message.is_empty() {
             continue;
         }
-        let message = body.slice_ref(message);
+        let message = transcoder.convert(body.slice_ref(message));
         let raw_record = match document::read(&message) {
             Err(why) if collector.options.lenient => {
                 Ok(RawRecord::unreadable(validate::text(&message, 0..message.len()), why))

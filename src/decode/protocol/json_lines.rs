@@ -5,14 +5,19 @@
 use bytes::Bytes;
 
 use super::collector::RecordCollector;
+use super::options::MessageTranscoder;
 use super::{ProtocolError, document};
 use crate::encoding;
 use crate::normalize::RawRecord;
 
-pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
+pub(super) fn decode(
+    body: &Bytes,
+    transcoder: &mut MessageTranscoder,
+    collector: &mut RecordCollector<'_>,
+) -> Result<(), ProtocolError> {
     let mut start = 0;
     for end in memchr::memchr2_iter(b'\n', 0, body).chain([body.len()]) {
-        let line = body.slice(std::mem::replace(&mut start, end + 1)..end);
+        let line = transcoder.convert(body.slice(std::mem::replace(&mut start, end + 1)..end));
         if line.trim_ascii().is_empty() {
             continue;
         }

@@ -43,6 +43,7 @@ pub use self::elasticsearch::{BulkAction, BulkItem, BulkOutcome};
 pub use self::framing::{MessageFramer, MessageFraming};
 pub use self::gelf::GelfReassembler;
 pub use self::label_text::{LabelTextError, parse_labels};
+use self::options::MessageTranscoder;
 pub use self::options::{DecodeOptions, ListenerTimestampSettings};
 use self::validate::RecordValidator;
 use crate::normalize::RecordRepair;
@@ -216,6 +217,8 @@ pub struct RecordRejections {
     pub counts: BTreeMap<RejectionReason, usize>,
     /// The number of accepted records with an unparseable timestamp. They get the arrival time and keep the original as a field.
     pub invalid_timestamps: usize,
+    /// The number of messages of a text listener that were not valid in its encoding.
+    pub invalid_encodings: usize,
     /// The number of repaired records, by reason.
     pub repairs: BTreeMap<RecordRepair, usize>,
 }
@@ -491,6 +494,7 @@ pub fn decode(
     options: &DecodeOptions,
 ) -> Result<DecodedRequest, ProtocolError> {
     let (mut collector, mut items) = (RecordCollector::new(bounds, options), Vec::new());
+    let mut transcoder = MessageTranscoder { encoding: options.encoding, invalid: 0 };
     match kind {
         RequestBodyFormat::LokiProtobuf => {
             return loki_protobuf::decode(body, RecordValidator::new(bounds, options.lenient));
@@ -505,13 +509,15 @@ pub fn decode(
         RequestBodyFormat::Splunk => splunk::events(body, &mut collector)?,
         RequestBodyFormat::SplunkRaw => splunk::raw(body, &mut collector)?,
         RequestBodyFormat::Datadog => datadog::decode(body, &mut collector)?,
-        RequestBodyFormat::Gelf => gelf::decode(body, &mut collector)?,
+        RequestBodyFormat::Gelf => gelf::decode(body, &mut transcoder, &mut collector)?,
         RequestBodyFormat::Journal => journal::decode(body, &mut collector)?,
-        RequestBodyFormat::Syslog => syslog::decode(body, &mut collector)?,
+        RequestBodyFormat::Syslog => syslog::decode(body, &mut transcoder, &mut collector)?,
         RequestBodyFormat::Forward => forward::decode(body, &mut collector)?,
-        RequestBodyFormat::JsonLines => json_lines::decode(body, &mut collector)?,
+        RequestBodyFormat::JsonLines => json_lines::decode(body, &mut transcoder, &mut collector)?,
     }
-    Ok(DecodedRequest { items, ..collector.finish() })
+    let mut decoded = DecodedRequest { items, ..collector.finish() };
+    decoded.refusals.invalid_encodings = transcoder.invalid;
+    Ok(decoded)
 }
 
 #[cfg(test)]

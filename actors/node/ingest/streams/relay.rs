@@ -38,13 +38,16 @@ pub struct IngestRelay {
     pub(crate) tenant: Arc<str>,
     pub(crate) preset: DecodeOptions,
     warnings: WarningLimiter,
+    /// Separate, so that a sender with another encoding cannot hide the warnings about lost records.
+    encoding_warnings: WarningLimiter,
 }
 
 impl IngestRelay {
     pub fn new(ingest: IngestHandler, framing: MessageFraming, tenant: &str, preset: DecodeOptions) -> Self {
         // A sender on a streaming protocol cannot react to a rejected record, so decode leniently.
         let preset = DecodeOptions { lenient: true, ..preset };
-        Self { ingest, framing, tenant: tenant.into(), preset, warnings: WarningLimiter::default() }
+        let (warnings, encoding_warnings) = Default::default();
+        Self { ingest, framing, tenant: tenant.into(), preset, warnings, encoding_warnings }
     }
 
     /// Returns a copy that uses the sender's address as the host of messages that have none.
@@ -84,6 +87,23 @@ impl IngestRelay {
         }
     }
 
+    /// Counts and logs the messages that may have been stored garbled.
+    fn record_invalid_encodings(&self, messages: usize) {
+        if messages == 0 {
+            return;
+        }
+        self.ingest.metrics.repaired(self.protocol(), "invalid_encoding", messages as u64);
+        if self.encoding_warnings.allows() {
+            let from = self.preset.get("host").unwrap_or_default();
+            let expected = if self.preset.encoding.is_some() { "in the listener's encoding" } else { "UTF-8" };
+            tracing::warn!(
+                protocol = self.protocol(),
+                from = from.as_str(),
+                "messages are not valid {expected} and may be garbled: set `encoding` in [[listeners]] to the sender's, such as gbk"
+            );
+        }
+    }
+
     /// Counts and logs a message that could not be received or decoded.
     pub(crate) fn record_failure(&self, refused: RequestError) -> RequestError {
         self.ingest.record_metrics(self.protocol(), refused.status, None);
@@ -119,6 +139,7 @@ impl IngestRelay {
             let attempt = self.attempt(&body, &retries).await;
             let Some(failure) = stored_result(attempt.as_ref()).err() else {
                 self.ingest.record_metrics(self.protocol(), StatusCode::OK, attempt.as_ref().ok());
+                self.record_invalid_encodings(attempt.as_ref().map_or(0, |result| result.refusals.invalid_encodings));
                 return attempt.inspect(|result| result.rejection_message().iter().for_each(|why| self.warn(why)));
             };
             self.ingest.record_metrics(self.protocol(), failure.status, None);

@@ -22,6 +22,7 @@ use millpond_base::record::SharedText;
 use millpond_base::time::{MONTHS, ParsedTime, TimestampDefaults};
 
 use super::collector::RecordCollector;
+use super::options::MessageTranscoder;
 use super::{MessageFramer, MessageFraming, ProtocolError};
 use crate::encoding;
 use crate::json::text_in_body;
@@ -323,7 +324,11 @@ fn raw_record(whole: &SharedText, tomorrow: &TimestampDefaults, collector: &mut 
 }
 
 /// Decodes a batch of messages. The last one may be unterminated.
-pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Result<(), ProtocolError> {
+pub(super) fn decode(
+    body: &Bytes,
+    transcoder: &mut MessageTranscoder,
+    collector: &mut RecordCollector<'_>,
+) -> Result<(), ProtocolError> {
     let (mut framer, mut rest) = (MessageFramer::new(MessageFraming::Syslog), &body[..]);
     let tomorrow =
         TimestampDefaults { now: collector.time_context().now.saturating_add(DAY), ..collector.time_context().clone() };
@@ -338,7 +343,7 @@ pub(super) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> Resul
         {
             message = shorter;
         }
-        let text = encoding::text(&body.slice_ref(message));
+        let text = encoding::text(&transcoder.convert(body.slice_ref(message)));
         if !text.is_empty() {
             let mut raw_record = raw_record(&text, &tomorrow, collector);
             raw_record.field(
