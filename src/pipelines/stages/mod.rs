@@ -10,6 +10,7 @@ mod split;
 mod time;
 
 use millpond_base::label::Labels;
+use millpond_base::record::SharedText;
 use millpond_decode::protocol::TimestampBounds;
 use serde::de::DeserializeOwned;
 use toml::{Table, Value};
@@ -65,11 +66,13 @@ pub(crate) struct StageContext<'a> {
     selected: LabelsMemo<bool>,
     /// For a stage that maps labels to labels. `None` stands for unchanged ones.
     relabelled: LabelsMemo<Option<Labels>>,
+    /// The names of the fields that the stage last added. Consecutive records usually share them.
+    names: Vec<SharedText>,
 }
 
 impl<'a> StageContext<'a> {
     pub(crate) fn new(bounds: &'a TimestampBounds) -> Self {
-        Self { bounds, selected: LabelsMemo(None), relabelled: LabelsMemo(None) }
+        Self { bounds, selected: LabelsMemo(None), relabelled: LabelsMemo(None), names: Vec::new() }
     }
 }
 
@@ -146,7 +149,8 @@ impl ConditionalStage {
         }
         let mut passes = query.passes(record);
         // A line with fields may still be plain text, so a redaction also runs if it matches as that.
-        if passes == Passes::No && self.is_redaction() && std::mem::take(&mut record.may_be_split) {
+        if passes == Passes::No && self.is_redaction() && query.reads_as_split(record) {
+            record.may_be_split = false;
             passes = if query.passes(record) == Passes::Yes { Passes::Yes } else { passes };
             record.may_be_split = true;
         }

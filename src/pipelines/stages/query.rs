@@ -7,16 +7,17 @@ use millpond_query::filters::CompiledStreamSelector;
 use millpond_query::parser::parse;
 use millpond_query::pipeline::{ERROR, LogPipeline, PipelineErrorKind, PipelineInput, ProcessedRecord};
 
-use super::split::{SplitQuery, has_members};
+use super::split::{LeadingJson, has_members};
 use crate::record::PipelineRecord;
 
 /// A log query whose selector is optional.
 pub(super) struct RecordQuery {
     selector: Option<CompiledStreamSelector>,
-    stages: Option<LogPipeline>,
-    split: Option<SplitQuery>,
-    /// The stages without their filters. They may remove secrets from a record that is kept in doubt.
-    unfiltered: LogPipeline,
+    json: Option<LeadingJson>,
+    /// The stages that `json` does not have.
+    rest: LogPipeline,
+    /// The stages without their filters, if those can be in doubt. They may remove secrets from a record that is then kept.
+    unfiltered: Option<LogPipeline>,
     /// The labels that filters read after a parser.
     parsed_names: Vec<String>,
     /// Whether a filter says what to do with errors.
@@ -62,17 +63,20 @@ impl RecordQuery {
             );
         }
         let selector = has_selector.then(|| CompiledStreamSelector::new(&logs.matchers)).transpose().map_err(reason)?;
-        let stages = (!logs.stages.is_empty()).then(|| LogPipeline::new(&logs.stages)).transpose().map_err(reason)?;
-        let (mut names, stored) = stages.as_ref().map(LogPipeline::filtered_names).unwrap_or_default();
-        let (handles_errors, split) =
-            (names.iter().any(|name| name == ERROR), SplitQuery::new(&logs.stages).map_err(reason)?);
+        let json = LeadingJson::new(&logs.stages).map_err(reason)?;
+        let rest =
+            LogPipeline::new(&logs.stages[json.as_ref().map_or(0, |json| json.stage_count)..]).map_err(reason)?;
+        let (mut names, stored) = rest.filtered_names();
+        let earlier = json.as_ref().map(|json| json.before.filtered_names().0).unwrap_or_default();
+        let handles_errors = names.iter().chain(&earlier).any(|name| name == ERROR);
+        let parsed_names = names.split_off(if json.is_some() { 0 } else { stored });
         let others: Vec<_> = logs
             .stages
             .into_iter()
             .filter(|stage| !matches!(stage, PipelineStage::Labels(_) | PipelineStage::Filter(_)))
             .collect();
-        let unfiltered = LogPipeline::new(&others).map_err(reason)?;
-        Ok(Self { selector, stages, split, unfiltered, parsed_names: names.split_off(stored), handles_errors })
+        let unfiltered = (!parsed_names.is_empty()).then(|| LogPipeline::new(&others)).transpose().map_err(reason)?;
+        Ok(Self { selector, json, rest, unfiltered, parsed_names, handles_errors })
     }
 
     pub(super) fn has_selector(&self) -> bool {
@@ -84,7 +88,16 @@ impl RecordQuery {
     }
 
     pub(super) fn passes(&self, record: &PipelineRecord) -> Passes {
-        if self.stages.is_none() { Passes::Yes } else { self.run(record, |_, passes| passes).unwrap_or(Passes::No) }
+        if self.json.is_none() && self.rest.has_only_leading_filters() {
+            let matches = self.rest.leading_line_filters().matches(record.record.line.as_bytes());
+            return if matches { Passes::Yes } else { Passes::No };
+        }
+        self.run(record, |_, passes| passes).unwrap_or(Passes::No)
+    }
+
+    /// Returns true if a leading `| json` reads the record's fields instead of its line.
+    pub(super) fn reads_as_split(&self, record: &PipelineRecord) -> bool {
+        self.json.is_some() && record.may_be_split && !is_document(record.record.line.as_str())
     }
 
     /// Passes the output of the stages to `read`, unless a filter certainly drops the record.
@@ -93,18 +106,23 @@ impl RecordQuery {
         input: &PipelineRecord,
         read: impl FnOnce(&ProcessedRecord<'_>, Passes) -> T,
     ) -> Option<T> {
-        let PipelineRecord { labels, record, may_be_split, .. } = input;
-        if self.stages.as_ref().is_some_and(|stages| !stages.leading_line_filters().matches(record.line.as_bytes())) {
-            return None;
-        }
+        let (PipelineRecord { labels, record, .. }, is_split) = (input, self.reads_as_split(input));
+        let first = self.json.as_ref().map_or(&self.rest, |json| &json.before);
+        first.leading_line_filters().matches(record.line.as_bytes()).then_some(())?;
         let metadata: Vec<_> = record.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let input =
             PipelineInput { timestamp: record.timestamp, line: record.line.as_str(), labels, metadata: &metadata };
-        let split = self.split.as_ref().filter(|_| *may_be_split && !is_document(input.line));
-        let (mut output, is_unparsed) = (ProcessedRecord::new(&input), split.is_some() && !has_members(&input));
-        let passes = match split {
-            Some(split) => split.process(&input, &mut output)?,
-            None => self.stages.as_ref().is_none_or(|stages| stages.process(input.timestamp, &mut output)),
+        let (mut output, is_unparsed) = (ProcessedRecord::new(&input), is_split && !has_members(&input));
+        if let Some(json) = &self.json {
+            json.before.process(input.timestamp, &mut output).then_some(())?;
+            self.rest.leading_line_filters().matches(output.line.as_bytes()).then_some(())?;
+        }
+        let passes = match &self.json {
+            Some(json) if is_split => json.process_split(&self.rest, &input, &mut output),
+            json => {
+                json.as_ref().is_none_or(|json| json.parser.process(input.timestamp, &mut output))
+                    && self.rest.process(input.timestamp, &mut output)
+            }
         };
         let error = output.fields.error().filter(|_| !self.handles_errors);
         let lacks_a_value = || self.parsed_names.iter().any(|name| name != ERROR && output.fields.get(name).is_none());
@@ -113,7 +131,7 @@ impl RecordQuery {
             || passes && error == Some(PipelineErrorKind::LabelFilter.as_str())
             || (is_unparsed || error.is_some()) && lacks_a_value()
         {
-            return Some(read(&if passes { output } else { self.unfiltered.run(&input)? }, Passes::Unknown));
+            return Some(read(&if passes { output } else { self.unfiltered.as_ref()?.run(&input)? }, Passes::Unknown));
         }
         passes.then(|| read(&output, Passes::Yes))
     }

@@ -13,11 +13,12 @@ const MESSAGE_KEYS: [&str; 3] = ["message", "msg", "log"];
 const ADDED_FIELDS: [&str; 8] =
     [LEVEL_FIELD, "severity", "facility", "stream", "pod", "node_name", "container_id", "file_path"];
 
-pub(super) struct SplitQuery {
-    before: LogPipeline,
-    /// The parser, if it has paths.
-    paths: Option<LogPipeline>,
-    after: LogPipeline,
+/// The stages of a query up to a leading `| json`.
+pub(super) struct LeadingJson {
+    pub(super) before: LogPipeline,
+    pub(super) parser: LogPipeline,
+    has_paths: bool,
+    pub(super) stage_count: usize,
     /// The labels that the `line_format` stages read, if there are such stages.
     formatted: Option<Vec<String>>,
 }
@@ -28,7 +29,7 @@ pub(super) fn has_members(input: &PipelineInput<'_>) -> bool {
     input.labels.get("level").is_some() || input.metadata.iter().any(|(name, _)| !ADDED_FIELDS.contains(name))
 }
 
-impl SplitQuery {
+impl LeadingJson {
     /// Returns `None` unless `| json` is the first stage that is not a filter or `decolorize`.
     pub(super) fn new(stages: &[PipelineStage]) -> Result<Option<Self>, QueryError> {
         let at = stages
@@ -42,31 +43,34 @@ impl SplitQuery {
             .iter()
             .filter_map(|stage| if let PipelineStage::LineFormat(text) = stage { Some(text.as_str()) } else { None });
         Ok(Some(Self {
-            paths: (!paths.is_empty()).then(|| LogPipeline::new(&stages[at..=at])).transpose()?,
             before: LogPipeline::new(&stages[..at])?,
-            after: LogPipeline::new(&stages[at + 1..])?,
+            parser: LogPipeline::new(&stages[at..=at])?,
+            has_paths: !paths.is_empty(),
+            stage_count: at + 1,
             formatted: templates.clone().next().map(|_| templates.flat_map(labels_of).collect()),
         }))
     }
 
-    /// Like [`LogPipeline::process`]. Returns `None` if a filter before the parser drops the record.
-    pub(super) fn process<'a>(&'a self, input: &PipelineInput<'a>, record: &mut ProcessedRecord<'a>) -> Option<bool> {
-        self.before.process(input.timestamp, record).then_some(())?;
+    /// Runs the parser on a split record, and then the stages `after` it. Returns true if the record passes them.
+    pub(super) fn process_split<'a>(
+        &self,
+        after: &'a LogPipeline,
+        input: &PipelineInput<'a>,
+        record: &mut ProcessedRecord<'a>,
+    ) -> bool {
         let message = record.line.clone();
-        self.after.leading_line_filters().matches(message.as_bytes()).then_some(())?;
         let aliases: Vec<_> = MESSAGE_KEYS.into_iter().filter(|key| record.fields.get(key).is_none()).collect();
-        match &self.paths {
-            Some(paths) => {
-                let line = document(&PipelineInput { line: &message, ..*input }, &aliases).to_string();
-                let found = paths.run(&PipelineInput { line: &line, ..*input });
-                for (name, value) in found.iter().flat_map(|found| found.fields.with_origin(LabelOrigin::Parsed)) {
-                    record.fields.set(name.to_owned(), value.to_owned(), LabelOrigin::Parsed);
-                }
+        if self.has_paths {
+            let line = document(&PipelineInput { line: &message, ..*input }, &aliases).to_string();
+            let found = self.parser.run(&PipelineInput { line: &line, ..*input });
+            for (name, value) in found.iter().flat_map(|found| found.fields.with_origin(LabelOrigin::Parsed)) {
+                record.fields.set(name.to_owned(), value.to_owned(), LabelOrigin::Parsed);
             }
-            None => aliases.iter().for_each(|key| record.fields.set(*key, message.clone(), LabelOrigin::Parsed)),
+        } else {
+            aliases.iter().for_each(|key| record.fields.set(*key, message.clone(), LabelOrigin::Parsed));
         }
         let is_formatted = self.formatted.as_ref().is_none_or(|names| are_members(names, &record.fields));
-        let passes = self.after.process(input.timestamp, record);
+        let passes = after.process(input.timestamp, record);
         // The line may be plain text, or a member with another name. A template without its values would destroy it.
         if !is_formatted && !record.line.contains(&*message) {
             record.line = message.clone();
@@ -74,12 +78,12 @@ impl SplitQuery {
         // As after `| json` on the whole document, a message that left the line stays in one field, unless a stage changed that.
         let is_changed = aliases.iter().any(|key| record.fields.get(key) != Some(&message));
         let mut is_stored = is_changed || record.line.contains(&*message);
-        for key in aliases.into_iter().filter(|_| self.paths.is_none()) {
+        for key in aliases.into_iter().filter(|_| !self.has_paths) {
             if record.fields.get(key) == Some(&message) && std::mem::replace(&mut is_stored, true) {
                 record.fields.remove(key);
             }
         }
-        Some(passes)
+        passes
     }
 }
 
