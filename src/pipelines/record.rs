@@ -1,7 +1,7 @@
 //! A record on its way through a pipeline.
 
-use millpond_base::label::{Labels, SERVICE_LABEL, label_name};
-use millpond_base::record::{Record, SharedText};
+use millpond_base::label::{Labels, NUMBER_MARK, SERVICE_LABEL, field_name, label_name, sent_name};
+use millpond_base::record::Record;
 use millpond_decode::normalize::finish_again;
 
 use crate::PipelineCounts;
@@ -19,6 +19,12 @@ pub(crate) struct PipelineRecord {
     pub(crate) has_new_names: bool,
 }
 
+/// Returns true if `name` is how a stored field was sent, how LogQL spells it, or how earlier releases numbered it.
+pub(crate) fn is_named(stored: &str, name: &str) -> bool {
+    let sent = sent_name(stored);
+    sent == name || field_name(sent) == name || sent.len() < stored.len() && stored.replace(NUMBER_MARK, "_") == name
+}
+
 impl PipelineRecord {
     pub(crate) fn new(labels: &Labels, record: &Record) -> Self {
         Self {
@@ -31,11 +37,10 @@ impl PipelineRecord {
         }
     }
 
-    /// Returns the index of a field, given its stored name or its name in LogQL.
+    /// Returns the index of a field, given one of its names or the name that it has as a label.
     pub(crate) fn field_index(&self, name: &str) -> Option<usize> {
-        let is_named =
-            |stored: &SharedText| stored.as_bytes() == name.as_bytes() || label_name(stored.as_str()) == name;
-        self.record.metadata.iter().position(|(stored, _)| is_named(stored))
+        let mut names = self.record.metadata.iter().map(|(stored, _)| stored.as_str());
+        names.position(|stored| is_named(stored, name) || !stored.is_ascii() && label_name(stored) == name)
     }
 
     /// Returns the value of a field or, failing that, of a label.

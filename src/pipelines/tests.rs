@@ -5,7 +5,7 @@ use millpond_base::label::Labels;
 use millpond_base::limits;
 use millpond_base::record::{Record, StreamRecords};
 use millpond_decode::protocol::TimestampBounds;
-use millpond_pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput, RunOptions};
+use millpond_pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput, RunOptions, StageFailure};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
@@ -76,7 +76,11 @@ fn a_parser_adds_fields_and_keeps_the_names_of_those_that_were_sent() {
     let expected =
         [format!("{labels} {} | http.method=GET a_b=1 path=/", lines[1]), format!("{labels} plain | http.method=GET")];
     assert_eq!(shown(&output), expected);
-    assert!(matches!(output.1, PipelineCounts { processed: 3, dropped: 1, failed: 1, .. }), "{:?}", output.1);
+    let first_failure = Some(StageFailure { number: 1, kind: "logql", reason: "the line is not a JSON object" });
+    assert_eq!(
+        output.1,
+        PipelineCounts { processed: 3, dropped: 1, failed: 1, first_failure, ..PipelineCounts::default() }
+    );
 }
 
 #[test]
@@ -188,6 +192,7 @@ fn built_in_redactions_keep_what_only_looks_like_a_secret() {
     for line in [
         "4111111111111112 1700000000000000006 20261227113000 0.4111111111111111 41111111111111110000",
         "trace=ab4111111111111111cdef01234567 4111111111111111abcdef",
+        r#"{"code":"\n@app.route"}"#,
         "user@1000.service icon@2x.png pkg@1.2.3 @handle root@localhost 100%400",
         "Basic authentication failed, Bearer token missing, task-runner-0123456789-0123456789-0123456789",
         "lodash@4.17.21.tgz git@github.com:a/b.git http://host:8080?mail=a@b Basic auth/oauth2",
@@ -330,6 +335,143 @@ fn redaction_keeps_the_service_the_level_ids_and_exempt_fields() {
     );
     assert_eq!(shown(&run(stage, &["password: shop password: error"], &fields)), [expected]);
     assert_eq!([stage, ALL].map(|stages| pipeline(stages).new_key()), [Some("exempt"), None]);
+}
+
+#[test]
+fn an_xml_element_loses_its_nested_text_and_attributes_however_it_is_escaped() {
+    let pipeline = pipeline("{kind='redact', fields=['password', 'pin', '密码']}");
+    let entities = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;");
+    let json = |text: &str| {
+        let document = serde_json::json!({"body": text, "next": "</a>"}).to_string();
+        document.replace('<', r"\u003c").replace('>', r"\u003e").replace('&', r"\u0026")
+    };
+    for xml in [
+        "<password><value>#</value></password><user>ann</user>",
+        "<a:pin> <old>#</old> <none/> <new v='#'>#</new> </a:pin> done",
+        r##"<password type="text" value="#"/><user value="ann"/>"##,
+        "<pin><pin>#</pin>#</pin><新密码>#</新密码>",
+        "<password><v><![CDATA[#]]></v></password><a>b</a>",
+        "<password><value>#</val",
+        "usage: login <password> <host> now",
+    ] {
+        let spellings = |xml: &str| {
+            let escaped = entities(xml).replace('>', "&gt;");
+            [xml.to_owned(), entities(xml), entities(&escaped), json(xml), json(&escaped), escaped]
+        };
+        for secret in ["x", "a b>c", "a&lt;b", "a<b"] {
+            assert_eq!(spellings(&xml.replace('#', secret)).map(|line| redacted(&pipeline, &line)), spellings(xml));
+        }
+    }
+    for line in [r"\\u003Cpin\\u003E#\\u003C/pin\\u003E", "%3Cpin%3E#%3C%2Fpin%3E", "<pin> &lt;pin>#&lt;/pin>"] {
+        assert_eq!(redacted(&pipeline, &line.replace('#', "x")), line);
+    }
+}
+
+#[test]
+fn a_long_line_of_unclosed_elements_is_kept() {
+    let pipeline = pipeline(ALL);
+    for piece in ["<pin>", "<pin ", "<pin/>", "&lt;pin><pin>"] {
+        let line = format!(r#"{{"a":"{}"}}"#, piece.repeat(limits::LINE_BYTES_MAX / 16));
+        assert!(redacted(&pipeline, &line) == line, "{piece}");
+    }
+}
+
+#[test]
+fn an_address_takes_the_name_of_a_person_but_not_the_sentence() {
+    let pipeline = pipeline(ALL);
+    for (line, expected) in [
+        ("张三123@example.com", "#"),
+        ("收件人：张三123@example.com，订单1", "收件人：#，订单1"),
+        ("发送给<张三abc@example.com>失败", "发送给<#>失败"),
+        (r#"["\u5f20\u4e09123@example.com","\u5f20@example.com","zo\u00eb@example.com"]"#, r##"["#","#","#"]"##),
+        ("发送给ann@example.com 用户88123456@qq.com", "发送给# 用户#"),
+        ("邮件已经发送给123@example.com", "邮件已经发送给#"),
+    ] {
+        assert_eq!(redacted(&pipeline, line), expected);
+    }
+}
+
+#[test]
+fn escaped_spellings_do_not_count_towards_the_size_limit_of_keys() {
+    for (letter, escape, length) in [("я", r"\u044f", 60), ("密", r"\u5bc6", 60), ("a", "a", 200)] {
+        let keys: Vec<_> =
+            (0..limits::REDACTION_PATTERNS_MAX).map(|n| format!("{n}{}", letter.repeat(length))).collect();
+        let pipeline = pipeline(&format!("{{kind='redact', fields={keys:?}}}"));
+        for key in [keys[7].clone(), keys[7].replace(letter, escape)] {
+            assert_eq!(redacted(&pipeline, &format!("{key}=x")), format!("{key}=#"));
+        }
+    }
+}
+
+#[test]
+fn a_key_outside_ascii_is_redacted_and_its_neighbours_stay() {
+    let stage = "{kind='redact', fields=['密码', 'gr__e', '𠮷'], with='#'}";
+    let pipeline = pipeline(stage);
+    for line in [
+        r##"{"用户":"ann","密码":"#","密码确认":"#"}"##,
+        r##"{"\u7528\u6237":"ann","\u5bc6\u7801\u786e\u8ba4":"#","\ud842\udfb7":"#"}"##,
+        "用户=ann 密码=# 新密码=# 密码hash=#",
+        "用户：ann，密码：#，密码错误：请重试",
+    ] {
+        assert_eq!(redacted(&pipeline, &line.replace('#', "x1")), line);
+    }
+    let output = shown(&run(stage, &["ann,x1,180"], &[("用户", "ann"), ("密码", "x1"), ("größe", "180")]));
+    assert!(output[0].ends_with("ann,#,# | 用户=ann 密码=# größe=#"), "{output:?}");
+}
+
+#[test]
+fn stages_find_a_field_under_each_of_its_names() {
+    for name in ["时间", "时间_2", "___2"] {
+        let output = run(
+            &format!("{{kind='time', field='{name}'}}"),
+            &["x"],
+            &[("时间‿2", "2027-01-15T07:59:59Z"), ("用户", "ann")],
+        );
+        assert_eq!(output.0[0].records[0].timestamp, NOW - 1_000_000_000, "{name}");
+    }
+    let fields = [("密码‿2", "a"), ("用户", "b"), ("größe", "c")];
+    for settings in
+        ["fields=['密码', 'größe']", "fields=['密码_2', 'gr__e']", "patterns=['^.$'], exempt=['用户', '___2']"]
+    {
+        let stages = format!("{{kind='labels', names=['gr__e']}}, {{kind='redact', with='#', {settings}}}");
+        assert_eq!(
+            shown(&run(&stages, &["paid"], &fields)),
+            [r##"{app="shop", gr__e="#", service_name="shop"} paid | 密码‿2=# 用户=b"##]
+        );
+    }
+}
+
+#[test]
+fn the_fields_of_an_access_log_do_not_keep_what_a_pattern_removes_from_its_line() {
+    let line = r#"192.0.2.1 - - [15/Jan/2027:08:00:00 +0000] "GET /reset/k7 HTTP/1.1" 200 5"#;
+    for (pattern, expected) in [(r"GET /reset/\w+", "client=192.0.2.1 path=#"), (r"^\S+ -", "client=# path=/reset/k7")]
+    {
+        let stage = format!("{{kind='redact', patterns=['{pattern}'], with='#'}}");
+        let output = shown(&run(&stage, &[line], &[("client", "192.0.2.1"), ("path", "/reset/k7")]));
+        assert!(output[0].ends_with(expected), "{output:?}");
+    }
+}
+
+#[test]
+fn random_ids_pass_for_cards_only_without_their_context() {
+    let pipeline = pipeline("{kind='redact', builtin=['card'], exempt=['order']}");
+    let hits = |line: &str, field: Option<&str>| -> u64 {
+        let hit = |n: u32| {
+            let id = (xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes()) >> 1).to_string();
+            let input = stream(&[&line.replace('#', &id)], field.map(|name| (name, id.as_str())).as_slice());
+            pipeline.apply(&input, &BOUNDS).unwrap().1.redacted
+        };
+        (0..10_000).map(hit).sum()
+    };
+    for line in [
+        "Receiving block blk_# and blk_-#_1001 in /data/subdir5/blk_#.meta",
+        "[dd.trace_id=# dd.span_id=#] x-datadog-parent-id: #",
+        r##"{"traceId":#,"dd":{"trace_id": "#"},"log":"{\"span_id\":\"#\"}"}"##,
+    ] {
+        assert_eq!(hits(line, None), 0, "{line}");
+    }
+    assert_eq!(["dd.trace_id", "BlockId", "order"].map(|name| hits("paid", Some(name))), [0; 3]);
+    assert_eq!([hits("#", None), hits("paid", Some("number"))], [414; 2]);
 }
 
 fn run_split(stages: &str, line: &str, fields: &[(&str, &str)]) -> PipelineOutput {

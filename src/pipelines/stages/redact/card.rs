@@ -19,10 +19,30 @@ pub(super) fn names_an_id(text: &[u8]) -> bool {
     ID_NAMES.iter().any(|name| letters.clone().take(name.len()).map(u8::to_ascii_lowercase).eq(name.bytes().rev()))
 }
 
+/// Whether a byte may be part of a number that is written in groups.
+fn is_in_number(byte: &u8) -> bool {
+    matches!(byte, b'0'..=b'9' | b' ' | b'-' | b'+' | b'%')
+}
+
+#[inline]
 pub(super) fn find(text: &[u8], spans: &mut Vec<Range<usize>>) {
+    // A window as long as the shortest number is read from its end, so most bytes are skipped.
+    let mut start = 0;
+    while let Some(window) = text.get(start..start + DIGITS.start()) {
+        if let Some(other) = window.iter().rposition(|byte| !is_in_number(byte)) {
+            start += other + 1;
+        } else {
+            let end = start + text[start..].iter().take_while(|byte| is_in_number(byte)).count();
+            find_in_run(text, start..end, spans);
+            start = end;
+        }
+    }
+}
+
+fn find_in_run(text: &[u8], run: Range<usize>, spans: &mut Vec<Range<usize>>) {
     // Every number starts with at least `FIRST_GROUP` digits, so a step of that length cannot miss one.
-    let mut probe = FIRST_GROUP - 1;
-    while text.len() >= *DIGITS.start() && probe < text.len() {
+    let mut probe = run.start + FIRST_GROUP - 1;
+    while probe < run.end {
         if text[probe].is_ascii_digit() {
             let start = probe - text[..probe].iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
             probe = end_of_digits(text, probe);

@@ -4,22 +4,49 @@ use std::ops::Range;
 
 use millpond_base::words::{is_inside_word, is_word_byte};
 
+use super::escapes::{first_character, last_character};
+
+/// The first bytes of the spellings of `@`.
+pub(super) const SIGN_INITIALS: [u8; 3] = *b"@%\\";
 /// Endings of systemd units and of files, whose names may contain `@`.
 const NOT_DOMAINS: [&[u8]; 12] =
     [b"service", b"socket", b"slice", b"scope", b"timer", b"mount", b"png", b"jpg", b"svg", b"tgz", b"gz", b"js"];
 /// More than an address may have on either side of the `@`.
 const SIDE_BYTES_MAX: usize = 256;
+/// The longest Chinese, Japanese or Korean personal name, with few exceptions.
+const PERSON_CHARACTERS_MAX: usize = 4;
+/// A longer number may be a mailbox by itself, such as an account or phone number.
+const SUFFIX_DIGITS_MAX: usize = 4;
 
 pub(super) fn find(text: &[u8], spans: &mut Vec<Range<usize>>) {
-    for at in memchr::memchr3_iter(b'@', b'%', b'\\', text) {
+    let [plain, in_url, in_json] = SIGN_INITIALS;
+    for at in memchr::memchr3_iter(plain, in_url, in_json, text) {
         let Some(sign) = [&b"@"[..], b"%40", b"\\u0040"].into_iter().find(|sign| text[at..].starts_with(sign)) else {
             continue;
         };
-        let (start, domain) = (start_of_name(text, at), at + sign.len());
-        if start < at && &text[start..at] != b"git" {
-            spans.extend(domain_length(&text[domain..]).map(|length| start..domain + length));
-        }
+        let domain = at + sign.len();
+        let Some(end) = domain_length(&text[domain..]).map(|length| domain + length) else { continue };
+        let start = start_of_name(text, at);
+        let start = start_of_person(text, start..at, end).unwrap_or(start);
+        spans.extend((start < at && &text[start..at] != b"git").then_some(start..end));
     }
+}
+
+/// Returns the start of the letters outside ASCII that precede `name`, if they belong to the address.
+///
+/// They are usually the sentence, as in `发送给ann@example.com`. They belong to the address if it has no other name or is in angle brackets.
+/// They also do in `张三123@example.com`: a short word with a short number, after which no sentence continues.
+fn start_of_person(text: &[u8], name: Range<usize>, end: usize) -> Option<usize> {
+    let is_letter = |(character, _): &(char, usize)| !character.is_ascii() && character.is_alphabetic();
+    let previous = |at: &usize| Some(last_character(&text[..*at]).filter(is_letter)?.1);
+    let (start, letters) = std::iter::successors(previous(&name.start), previous).zip(1..SIDE_BYTES_MAX).last()?;
+    let (before, after) = (last_character(&text[..start]), first_character(&text[end..]));
+    let is_numbered = letters <= PERSON_CHARACTERS_MAX
+        && name.len() <= SUFFIX_DIGITS_MAX
+        && text[name.clone()].iter().all(u8::is_ascii_digit)
+        && !after.as_ref().is_some_and(is_letter);
+    let is_enclosed = matches!((before, after), (Some(('<', _)), Some(('>', _))));
+    (name.is_empty() || is_numbered || is_enclosed).then(|| start_of_name(text, start))
 }
 
 /// Returns true if one word ends and another begins at `at`, as where an address meets Chinese text.
@@ -51,8 +78,8 @@ fn start_of_name(text: &[u8], end: usize) -> usize {
         _ if is_coloured => text[start..end].iter().position(|byte| *byte == b'm').map_or(0, |last| last + 1),
         _ if backslashes % 2 == 0 => 0,
         [b'x', a, b, _, ..] if a.is_ascii_hexdigit() && b.is_ascii_hexdigit() => 3,
-        [b'u', a, b, c, d, _, ..] if [a, b, c, d].iter().all(u8::is_ascii_hexdigit) => 5,
-        [b'n' | b'r' | b't' | b'b' | b'f', _, ..] => 1,
+        [b'u', a, b, c, d, ..] if [a, b, c, d].iter().all(u8::is_ascii_hexdigit) => 5,
+        [b'n' | b'r' | b't' | b'b' | b'f', ..] => 1,
         _ => 0,
     };
     start + escape

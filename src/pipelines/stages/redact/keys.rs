@@ -2,36 +2,63 @@
 //!
 //! Where the end of a value is unclear, it takes more rather than less.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
+use millpond_base::label::{NUMBER_MARK, field_name, label_name};
+use millpond_base::words::is_inside_word;
 use millpond_query::filters::line_regex;
 use regex_automata::meta::Regex;
 
+use super::escapes::first_character;
+use super::xml::SecretElements;
 use crate::stages::query::reason;
 
 /// The spellings of a quote: escaped twice or once as in JSON, in XML, by nginx, in a URL, and plain.
-const QUOTES: [&[u8]; 8] = [br#"\\\""#, br"\u0022", b"&quot;", b"\\\"", b"\\x22", b"%22", b"\"", b"'"];
+pub(super) const QUOTES: [&[u8]; 15] = [
+    br#"\\\""#,
+    br"\u0022",
+    br"\u0027",
+    b"&quot;",
+    b"&apos;",
+    b"&#34;",
+    b"&#39;",
+    b"&#x27;",
+    b"&amp;quot;",
+    br"\u0026quot;",
+    b"\\\"",
+    b"\\x22",
+    b"%22",
+    b"\"",
+    b"'",
+];
 const SEPARATORS: [&[u8]; 8] = [b"=>", b"=", b":", b"%3D", b"%3A", "：".as_bytes(), "＝".as_bytes(), br"\uff1a"];
 /// These end a value in text without spaces.
 const CLAUSE_ENDS: [&str; 3] = ["，", "；", "。"];
 /// A shorter key must start a word, so that `pin` is not found in `spin`.
 const DISTINCT_KEY_BYTES: usize = 6;
 /// The longest continuation of a name after the key, and the longest run of other filler.
-const FILLER_BYTES_MAX: usize = 64;
+pub(super) const FILLER_BYTES_MAX: usize = 64;
 
-pub(super) struct SecretKeys(Regex);
+pub(super) struct SecretKeys {
+    plain: Regex,
+    /// Also finds the keys with JSON escapes. `None` if they are all ASCII.
+    escaped: Option<Regex>,
+    /// The label names of the keys outside ASCII, such as `gr__e`. One without letters, such as `__`, could be any field.
+    label_names: Vec<String>,
+}
 
 /// Returns the length of the first of `options` that `text` starts with, in any case.
-fn prefix_length(text: &[u8], options: &[&[u8]]) -> Option<usize> {
+pub(super) fn prefix_length(text: &[u8], options: &[&[u8]]) -> Option<usize> {
     let is_prefix = |option: &&&[u8]| text.get(..option.len()).is_some_and(|start| start.eq_ignore_ascii_case(option));
     options.iter().find(is_prefix).map(|option| option.len())
 }
 
-fn run_length(text: &[u8], is_part: impl Fn(&u8) -> bool) -> usize {
+pub(super) fn run_length(text: &[u8], is_part: impl Fn(&u8) -> bool) -> usize {
     text.iter().take(FILLER_BYTES_MAX).take_while(|byte| is_part(byte)).count()
 }
 
-fn is_in_name(byte: &u8) -> bool {
+pub(super) fn is_in_name(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || b"_-.".contains(byte)
 }
 
@@ -43,7 +70,7 @@ fn colour_length(text: &[u8]) -> Option<usize> {
 }
 
 /// Returns the position after the colour codes and `tokens` that start at `at`.
-fn skip(text: &[u8], mut at: usize, tokens: &[&[u8]]) -> usize {
+pub(super) fn skip(text: &[u8], mut at: usize, tokens: &[&[u8]]) -> usize {
     for _ in 0..FILLER_BYTES_MAX {
         let Some(length) = colour_length(&text[at..]).or_else(|| prefix_length(&text[at..], tokens)) else { break };
         at += length;
@@ -55,8 +82,12 @@ fn skip(text: &[u8], mut at: usize, tokens: &[&[u8]]) -> usize {
 fn spellings(word: &str) -> String {
     let spelling = |character: char| {
         let plain = regex_syntax::escape(character.encode_utf8(&mut [0; 4]));
-        let cases = character.to_lowercase().chain(character.to_uppercase()).filter(|_| !character.is_ascii());
-        let escaped: String = cases.map(|case| format!(r"|\\{{1,2}}u{:04x}", u32::from(case))).collect();
+        let cases = character.to_lowercase().chain(character.to_uppercase()).chain([character]);
+        let cases: BTreeSet<_> = cases.filter(|case| !case.is_ascii()).collect();
+        let escape = |case: char| -> String {
+            case.encode_utf16(&mut [0; 2]).iter().map(|unit| format!(r"\\{{1,2}}u{unit:04x}")).collect()
+        };
+        let escaped: String = cases.into_iter().map(|case| format!("|{}", escape(case))).collect();
         format!("(?:{plain}{escaped})")
     };
     word.chars().map(spelling).collect()
@@ -69,38 +100,55 @@ impl SecretKeys {
         }
         let mut keys: Vec<_> = keys.iter().collect();
         keys.sort_by_key(|key| std::cmp::Reverse(key.len()));
-        let words = |key: &String| key.split(['-', '_', '.']).map(spellings).collect::<Vec<_>>().join("[-_.]?");
-        let keys: Vec<_> = keys.into_iter().map(words).collect();
-        line_regex(&format!("(?i:{})s?", keys.join("|"))).map(Self).map_err(reason)
+        let pattern = |spell: fn(&str) -> String| {
+            let words = |key: &&String| key.split(['-', '_', '.']).map(spell).collect::<Vec<_>>().join("[-_.]?");
+            format!("(?i:{})s?", keys.iter().map(words).collect::<Vec<_>>().join("|"))
+        };
+        // Every release must accept the same keys, so only their plain form has a size limit. The other is larger by a constant factor.
+        let plain = line_regex(&pattern(regex_syntax::escape)).map_err(reason)?;
+        let unlimited = Regex::config().dfa(false).nfa_size_limit(None);
+        let escaped =
+            || Regex::builder().configure(unlimited).build(&pattern(spellings)).map_err(|why| why.to_string());
+        let label_names = keys
+            .iter()
+            .filter(|key| !key.is_ascii() && key.bytes().any(|byte| byte.is_ascii_alphabetic()))
+            .map(|key| label_name(key).into_owned())
+            .collect();
+        Ok(Self { plain, label_names, escaped: keys.iter().any(|key| !key.is_ascii()).then(escaped).transpose()? })
     }
 
     /// Returns the places where a key is a word of a name, as in `db_password`, `dbPassword`, `PGPASSWORD` and `password1`.
     fn words<'t>(&'t self, text: &'t [u8]) -> impl Iterator<Item = Range<usize>> + 't {
-        self.0.find_iter(text).map(|found| found.range()).filter(|key| {
+        let escaped = self.escaped.as_ref().filter(|_| text.contains(&b'\\'));
+        escaped.unwrap_or(&self.plain).find_iter(text).map(|found| found.range()).filter(|key| {
             let follows_a_word = match text[..key.start] {
                 [.., b'\\', _] | [.., b'%', _, _] | [.., b'[', _, b'm'] => false,
+                [.., b'\\', b'x', _, _] | [.., b'\\', b'u', b'0', b'0', b'3', _] => false,
                 [.., before] => {
                     before.is_ascii_alphabetic() && before.is_ascii_uppercase() >= text[key.start].is_ascii_uppercase()
                 }
                 [] => false,
             };
             (key.len() >= DISTINCT_KEY_BYTES || !follows_a_word)
-                && !text.get(key.end).is_some_and(u8::is_ascii_lowercase)
+                && !(text.get(key.end).is_some_and(u8::is_ascii_lowercase)
+                    && (text[key.end - 1].is_ascii() || is_inside_word(text, key.end)))
         })
     }
 
+    /// The key or the name may have the spelling of a label, such as `gr__e` for `größe`.
     pub(super) fn is_in_name(&self, name: &[u8]) -> bool {
-        self.words(name).next().is_some()
+        let has_key = |name: &[u8]| self.words(name).next().is_some();
+        if name.is_ascii() {
+            return has_key(name) || self.label_names.iter().any(|label| label.as_bytes().eq_ignore_ascii_case(name));
+        }
+        let name = String::from_utf8_lossy(name).replace(NUMBER_MARK, "_");
+        [&*name, &field_name(&name), &label_name(&name)].iter().any(|name| has_key(name.as_bytes()))
     }
 
     pub(super) fn find(&self, text: &[u8], spans: &mut Vec<Range<usize>>) {
-        // The attributes of an element come before its content, and may have keys too.
-        let (mut covered, mut content_end) = (0, 0);
+        let (mut covered, mut elements) = (0, SecretElements::default());
         for key in self.words(text) {
-            if let Some(content) = (key.start >= content_end).then(|| element_content(text, &key)).flatten() {
-                content_end = content.end;
-                spans.extend(Some(content).filter(|content| !text[content.clone()].trim_ascii().is_empty()));
-            }
+            elements.find(text, &key, spans);
             // A value may end with the next key, as in `secret: {"secret": "x"}`.
             if let Some(value) =
                 (key.end + run_length(&text[key.end..], |byte| is_in_name(byte) || b"\\\"':".contains(byte)) >= covered)
@@ -130,32 +178,21 @@ enum BareValue {
     Encoded,
 }
 
-/// Returns the text of the XML element whose name has this key. It may have a namespace and attributes.
-fn element_content(text: &[u8], key: &Range<usize>) -> Option<Range<usize>> {
-    let name = key.start..key.end + run_length(&text[key.end..], is_in_name);
-    let prefix = text[..name.start]
-        .iter()
-        .rev()
-        .take(FILLER_BYTES_MAX)
-        .take_while(|byte| is_in_name(byte) || **byte == b':' || !byte.is_ascii());
-    let is_tag = text[..name.start - prefix.count()].ends_with(b"<");
-    text.get(name.end).filter(|next| is_tag && (**next == b'>' || next.is_ascii_whitespace()))?;
-    let start = name.end + memchr::memchr2(b'<', b'>', &text[name.end..])? + 1;
-    if text[start - 1] == b'<' || text[start - 2] == b'/' {
-        return None;
-    }
-    let end = start + memchr::memchr(b'<', &text[start..])?;
-    if let Some(data) = text[end..].strip_prefix(b"<![CDATA[") {
-        let start = text.len() - data.len();
-        return Some(start..start + memchr::memmem::find(data, b"]]>").unwrap_or(data.len()));
-    }
-    prefix_length(&text[end..], &[b"</", br"<\/"]).map(|_| start..end)
+/// Letters outside ASCII continue a name only up to a quote or `=`. Before a colon they may be a sentence, as in `密码错误：`.
+fn end_of_name(text: &[u8], key_end: usize) -> usize {
+    let next = |at: &usize| {
+        let (character, length) = first_character(&text[*at..])?;
+        (character.is_alphanumeric() || is_in_name(&text[*at])).then_some(at + length)
+    };
+    let end = std::iter::successors(Some(key_end), next).take(FILLER_BYTES_MAX).last();
+    end.filter(|end| text.get(*end) == Some(&b'=') || prefix_length(&text[*end..], &QUOTES).is_some())
+        .unwrap_or_else(|| key_end + run_length(&text[key_end..], is_in_name))
 }
 
 fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
     let name_start =
         key.start - text[..key.start].iter().rev().take(FILLER_BYTES_MAX).take_while(|byte| is_in_name(byte)).count();
-    let name_end = key.end + run_length(&text[key.end..], is_in_name);
+    let name_end = end_of_name(text, key.end);
     let (before, name) = (text[..name_start].last(), text[name_start..name_end].to_ascii_lowercase());
     let closed = skip(text, skip(text, name_end, &QUOTES), &[b"]", b"%5D"]);
     let spaced = skip(text, closed, &[b" "]);
@@ -190,7 +227,7 @@ fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
     Some(start..end_of_bare(text, start, kind))
 }
 
-fn end_of_quoted(text: &[u8], mut at: usize, quote: &[u8]) -> usize {
+pub(super) fn end_of_quoted(text: &[u8], mut at: usize, quote: &[u8]) -> usize {
     while at < text.len() && !text[at..].starts_with(quote) {
         // Inside a JSON string, the value's own escapes are escaped once more.
         at += match text[at..] {

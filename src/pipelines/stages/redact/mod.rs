@@ -4,14 +4,16 @@
 
 mod card;
 mod email;
+mod escapes;
 mod keys;
 mod patterns;
+mod xml;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use memchr::memmem;
-use millpond_base::label::{Labels, SERVICE_LABEL, label_name};
+use millpond_base::label::{Labels, SERVICE_LABEL};
 use millpond_base::level::{LEVEL_FIELD, LogSeverity};
 use millpond_base::limits::{
     LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, REDACTION_PATTERNS_MAX, REDACTION_SEARCHED_SECRETS_MAX,
@@ -23,10 +25,12 @@ use serde::Deserialize;
 use self::keys::SecretKeys;
 use self::patterns::{SecretPattern, is_key_material};
 use super::{Stage, StageContext, Verdict};
-use crate::record::PipelineRecord;
+use crate::record::{PipelineRecord, is_named};
 
 /// Shorter secrets are replaced in fields only as a whole value, because they would match by chance.
 const SEARCHED_SECRET_BYTES_MIN: usize = 4;
+/// The fields that ingest copies from a line of an access log, and that can hold a part of a secret.
+const COPIED_FIELDS: [&[u8]; 2] = [b"client", b"path"];
 /// For the service and the level, which equal a secret of the line only by chance. Access rules and alerts select records by them.
 static NOTHING_KNOWN: BTreeSet<&[u8]> = BTreeSet::new();
 
@@ -85,22 +89,37 @@ impl Stage for RedactStage {
     }
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
-        let (line, mut spans) = (record.record.line.clone(), Vec::new());
+        let (line, mut spans) = (&record.record.line, Vec::new());
         self.find_patterns(line.as_bytes(), &mut spans);
         // A pattern may recognize a secret by the text around it, which a field that was extracted from the line lacks.
         let known: BTreeSet<&[u8]> = spans.iter().map(|span| &line.as_bytes()[span.clone()]).collect();
         self.find_builtins(line.as_bytes(), &mut spans);
         self.find_named_values(record, &known, &mut spans);
         spans.extend((self.tokens && is_key_material(line.as_bytes())).then_some(0..line.len()));
-        if !spans.is_empty() {
-            (record.record.line, record.is_redacted) = (self.replace(line.as_str(), spans).into(), true);
-        }
+        let redacted_line = (!spans.is_empty()).then(|| self.replace(line.as_str(), spans));
+        let has_patterns = !self.patterns.is_empty() || self.keys.is_some();
         for (name, value) in &mut record.record.metadata {
-            if let Some(redacted) = self.redact_value(name.as_bytes(), value.as_bytes(), &known) {
+            let is_plain_name = lacks_builtins(name.as_bytes());
+            if is_plain_name && !has_patterns && lacks_builtins(value.as_bytes()) {
+                continue;
+            }
+            let has_left = |new: &String| {
+                COPIED_FIELDS.contains(&name.as_bytes())
+                    && !self.is_exempt(name.as_bytes())
+                    && line.as_str().contains(value.as_str())
+                    && !new.contains(value.as_str())
+            };
+            let as_copy = || {
+                (!known.is_empty() && redacted_line.as_ref().is_some_and(has_left))
+                    .then(|| self.with.as_str().to_owned())
+            };
+            if let Some(redacted) = self.redact_value(name.as_bytes(), value.as_bytes(), &known).or_else(as_copy) {
                 (*value, record.is_redacted) = (redacted.into(), true);
             }
             let mut spans = Vec::new();
-            self.find_builtins(name.as_bytes(), &mut spans);
+            if !is_plain_name {
+                self.find_builtins(name.as_bytes(), &mut spans);
+            }
             if !spans.is_empty() {
                 *name = truncated(format!("_{}", self.replace(name.as_str(), spans)), LABEL_NAME_BYTES_MAX).into();
                 (record.is_redacted, record.has_new_names) = (true, true);
@@ -112,8 +131,28 @@ impl Stage for RedactStage {
         {
             (record.labels, record.is_redacted) = (labels, true);
         }
+        if let Some(line) = redacted_line {
+            (record.record.line, record.is_redacted) = (line.into(), true);
+        }
         Verdict::Keep
     }
+}
+
+/// Returns true for a short text with no `@` in any spelling and too few digits for a card. That costs less than starting the detectors.
+#[inline]
+fn lacks_builtins(text: &[u8]) -> bool {
+    const BYTES_MAX: usize = 32;
+    static WEIGHTS: [usize; 256] = {
+        let (mut weights, mut byte) = ([0; 256], 0_u8);
+        while byte.is_ascii() {
+            let [plain, in_url, in_json] = email::SIGN_INITIALS;
+            let is_sign = byte == plain || byte == in_url || byte == in_json;
+            weights[byte as usize] = if is_sign { *card::DIGITS.start() } else { byte.is_ascii_digit() as usize };
+            byte += 1;
+        }
+        weights
+    };
+    text.len() < BYTES_MAX && text.iter().map(|byte| WEIGHTS[usize::from(*byte)]).sum::<usize>() < *card::DIGITS.start()
 }
 
 fn truncated(mut text: String, bytes_max: usize) -> String {
@@ -136,10 +175,9 @@ impl RedactStage {
         }
     }
 
+    /// A label name such as `__` stands for many fields, so it exempts none of them.
     fn is_exempt(&self, name: &[u8]) -> bool {
-        self.exempt.iter().any(|exempt| {
-            exempt.as_bytes() == name || name.is_ascii() && label_name(&String::from_utf8_lossy(name)) == **exempt
-        })
+        self.exempt.iter().any(|exempt| is_named(&String::from_utf8_lossy(name), exempt))
     }
 
     fn is_secret_name(&self, name: &[u8]) -> bool {

@@ -1,0 +1,153 @@
+//! Finds the text and the attribute values of a secret XML element and of those inside it, however the markup is escaped.
+
+use std::ops::Range;
+
+use memchr::memmem;
+
+use super::keys::{FILLER_BYTES_MAX, QUOTES, end_of_quoted, is_in_name, prefix_length, run_length, skip};
+
+/// The spellings of `<`. All tags of an element share one, and any other is part of its text.
+const OPENINGS: [&[u8]; 9] =
+    [b"<", b"&lt;", b"&amp;lt;", b"&#60;", b"&#x3c;", br"\u003c", br"\u0026lt;", br"\x3c", b"%3C"];
+const CLOSINGS: [&[u8]; 10] =
+    [b">", b"&gt;", b"&amp;gt;", b"&#62;", b"&#x3e;", br"\u003e", br"\\u003e", br"\u0026gt;", br"\x3e", b"%3E"];
+const SLASHES: [&[u8]; 4] = [b"/", br"\/", br"\\\/", b"%2F"];
+const SPACES: [&[u8]; 9] = [b" ", b"\t", b"\r", b"\n", br"\t", br"\r", br"\n", b"%20", b"+"];
+const EQUALS_SIGNS: [&[u8]; 3] = [b"=", br"\u003d", b"%3D"];
+const CDATA: &[u8] = b"![CDATA[";
+
+/// Remembers how far a text was read, so that the cost is linear however many keys it has.
+#[derive(Default)]
+pub(super) struct SecretElements {
+    ends: [usize; OPENINGS.len()],
+    string_end: usize,
+}
+
+impl SecretElements {
+    /// Adds the secrets of the element whose name has this key, if there is one. Keys must ascend.
+    pub(super) fn find(&mut self, text: &[u8], key: &Range<usize>, spans: &mut Vec<Range<usize>>) {
+        let prefix = text[..key.start].iter().rev().take(FILLER_BYTES_MAX);
+        let prefix = prefix.take_while(|byte| is_in_tag_name(byte) || **byte == b'\\').count();
+        let opened_at = |name| Some((name, OPENINGS.iter().position(|opening| has_suffix(&text[..name], opening))?));
+        let Some((name, spelling)) = (key.start - prefix..=key.start).rev().find_map(opened_at) else { return };
+        if key.end > self.string_end {
+            self.string_end = end_of_string(text, key.end);
+        }
+        if key.start >= self.ends[spelling] {
+            let opening = &text[name - OPENINGS[spelling].len()..name];
+            let mut reader = ElementReader { text: &text[..self.string_end], opening, at: key.end, spans };
+            reader.element();
+            self.ends[spelling] = reader.at;
+        }
+    }
+}
+
+fn has_suffix(text: &[u8], suffix: &[u8]) -> bool {
+    text[text.len().saturating_sub(suffix.len())..].eq_ignore_ascii_case(suffix)
+}
+
+fn is_in_tag_name(byte: &u8) -> bool {
+    is_in_name(byte) || *byte == b':' || !byte.is_ascii()
+}
+
+/// In a JSON object, an element ends with the string that holds it.
+fn end_of_string(text: &[u8], mut at: usize) -> usize {
+    while text.starts_with(b"{\"") && text.ends_with(b"}") && at < text.len() {
+        at = end_of_quoted(text, at, b"\"") + 1;
+        if matches!(text.get(at), Some(b',' | b':' | b'}' | b']')) {
+            return at - 1;
+        }
+    }
+    text.len()
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TagKind {
+    Start,
+    End,
+    Empty,
+}
+
+struct ElementReader<'a> {
+    text: &'a [u8],
+    opening: &'a [u8],
+    at: usize,
+    spans: &'a mut Vec<Range<usize>>,
+}
+
+impl ElementReader<'_> {
+    fn take(&mut self, options: &[&[u8]]) -> Option<usize> {
+        prefix_length(&self.text[self.at..], options).inspect(|length| self.at += length)
+    }
+
+    /// Reads from within the name of the start tag.
+    fn element(&mut self) {
+        let mut depth = usize::from(self.tag(TagKind::Start) == Some(TagKind::Start));
+        // Text is secret only once an end tag follows, because `<password>` is also a placeholder in messages.
+        let (text, mut start, mut pending) = (self.text, self.at, Vec::new());
+        while depth > 0 {
+            let Some(end) = memmem::find(&text[self.at..], self.opening).map(|length| self.at + length) else {
+                self.at = text.len();
+                return;
+            };
+            self.at = end + self.opening.len();
+            let kind = if self.take(&[CDATA]).is_some() {
+                self.character_data();
+                TagKind::Empty
+            } else {
+                let kind = self.take(&SLASHES).map_or(TagKind::Start, |_| TagKind::End);
+                let is_named = text.get(self.at).is_some_and(|first| is_in_tag_name(first) || *first == b'\\');
+                // Comments and a stray `<` count as text. An end tag may be cut off.
+                let read = is_named.then(|| self.tag(kind)).flatten();
+                let Some(kind) = read.or((kind == TagKind::End).then_some(kind)) else { continue };
+                kind
+            };
+            // In `\\u003c`, both backslashes belong to the tag.
+            let backslashes = text[start..end].iter().rev().take_while(|byte| **byte == b'\\').count();
+            let end = end - if self.opening.starts_with(b"\\") { backslashes % 2 } else { 0 };
+            pending.extend((skip(text, start, &SPACES) < end).then_some(start..end));
+            start = self.at;
+            depth += usize::from(kind == TagKind::Start);
+            if kind == TagKind::End {
+                depth -= 1;
+                self.spans.append(&mut pending);
+            }
+        }
+    }
+
+    fn character_data(&mut self) {
+        let (text, start) = (self.text, self.at);
+        let closed_at = |at: usize| Some((at, at + 2 + prefix_length(text[at..].strip_prefix(b"]]")?, &CLOSINGS)?));
+        let (end, after) = (start..text.len()).find_map(closed_at).unwrap_or((text.len(), text.len()));
+        self.spans.extend((start < end).then_some(start..end));
+        self.at = after;
+    }
+
+    /// Reads the rest of a tag. Returns `None` if it does not end before the next one.
+    fn tag(&mut self, kind: TagKind) -> Option<TagKind> {
+        self.at += run_length(&self.text[self.at..], is_in_tag_name);
+        while self.attribute().is_some() {}
+        while self.at < self.text.len() && !self.text[self.at..].starts_with(self.opening) {
+            let slash = self.take(&SLASHES);
+            if self.take(&CLOSINGS).is_some() {
+                return Some(slash.map_or(kind, |_| TagKind::Empty));
+            }
+            self.at += usize::from(slash.is_none());
+        }
+        None
+    }
+
+    fn attribute(&mut self) -> Option<()> {
+        let (text, start) = (self.text, skip(self.text, self.at, &SPACES));
+        let name = &text[start..start + run_length(&text[start..], is_in_tag_name)];
+        self.at = skip(text, start + name.len(), &SPACES);
+        self.take(&EQUALS_SIGNS)?;
+        let quote = skip(text, self.at, &SPACES);
+        let start = quote + prefix_length(&text[quote..], &QUOTES)?;
+        let end = end_of_quoted(text, start, &text[quote..start]);
+        let is_descriptive = name.starts_with(b"xmlns") || name.starts_with(b"xsi:") || has_suffix(name, b"type");
+        self.spans.extend((start < end && !is_descriptive).then_some(start..end));
+        self.at = end;
+        self.take(&QUOTES).map(drop)
+    }
+}
