@@ -32,7 +32,7 @@ async fn a_log_is_shown_before_and_after_with_its_control_characters_escaped() {
     let path = dir.path().join("shop.toml").display().to_string();
     std::fs::write(&path, FILE).unwrap();
     let test = async |more: &[&str]| {
-        let output = run_with_input(&[&["test", &path, "--format", "plain"], more].concat(), LOG).await;
+        let output = run_with_input(&[&["test", &path, "--raw"], more].concat(), LOG).await;
         let text = String::from_utf8(output.stdout).unwrap();
         assert!(output.status.success() && !text.contains(['\x1b', '\u{9b}', '\u{202e}']), "{text}");
         text
@@ -58,6 +58,19 @@ async fn a_log_is_shown_before_and_after_with_its_control_characters_escaped() {
     let report: Value = serde_json::from_slice(&unreadable.stdout).unwrap();
     assert_eq!((unreadable.status.code(), &report["summary"]["untested"]), (Some(1), &json!(1)));
     assert_eq!(run_with_input(&["test", "-"], "").await.status.code(), Some(2));
+}
+
+#[tokio::test]
+async fn a_log_is_read_as_send_reads_it_unless_it_is_raw() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("shop.log").display().to_string();
+    std::fs::write(&log, b"Gr\xf6\xdfe ge\xe4ndert\n").unwrap();
+    let file = r#"stages = [{kind = "logql", query = '| json | __error__=""'}]"#;
+    for (flag, expected) in [("--format=plain", "0 dropped"), ("--raw", "1 dropped")] {
+        let output = run_with_input(&["test", "-", &log, flag], file).await;
+        assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("--encoding"), "{output:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

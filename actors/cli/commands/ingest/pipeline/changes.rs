@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
 use anyhow::Result;
+use millpond_core::label::sent_name;
 use millpond_core::pipelines::{Pipeline, PipelineCounts, RunOptions};
 use millpond_core::record::StreamRecords;
 use millpond_core::time::to_rfc3339;
@@ -26,7 +27,7 @@ impl<'a> From<&'a Sample> for ShownRecord<'a> {
         Self {
             time: to_rfc3339(record.timestamp).to_string(),
             labels: labels.iter().collect(),
-            fields: record.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect(),
+            fields: record.metadata.iter().map(|(name, value)| (sent_name(name.as_str()), value.as_str())).collect(),
             line: record.line.as_str(),
         }
     }

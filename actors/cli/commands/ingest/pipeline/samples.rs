@@ -53,6 +53,8 @@ pub(super) struct LogFileSamples {
     /// `None` after the end of the file.
     input: Option<Box<dyn BufRead + Send>>,
     reader: LogReader,
+    /// The number of the reader's encoding notices that were printed.
+    noticed: usize,
     normalizer: RecordNormalizer,
     labels: Vec<(String, String)>,
     /// The labels of records that lack them.
@@ -65,7 +67,15 @@ impl LogFileSamples {
         let input = if is_stdin(path) { input::decompressed(io::stdin()) } else { input::open(path) };
         let input = Some(input.with_context(|| format!("cannot read {name}"))?);
         let (reader, normalizer) = (parsing.reader(path, now()), parsing.normalizer(path, now()));
-        Ok(Self { name, input, reader, normalizer, labels: labels.to_vec(), defaults: default_labels(path) })
+        Ok(Self {
+            name,
+            input,
+            reader,
+            noticed: 0,
+            normalizer,
+            labels: labels.to_vec(),
+            defaults: default_labels(path),
+        })
     }
 
     /// Returns the next record, or why a node would not get or accept it. Calls `before_waiting` before it reads more input.
@@ -74,7 +84,12 @@ impl LogFileSamples {
         mut before_waiting: impl FnMut() -> io::Result<()>,
     ) -> Result<Option<Result<Sample, String>>> {
         loop {
-            if let Some(entry) = self.reader.next_entry() {
+            let entry = self.reader.next_entry();
+            let notices = self.reader.encoding_notices();
+            for notice in &notices[std::mem::replace(&mut self.noticed, notices.len())..] {
+                eprintln!("warning: {}: {notice}", self.name);
+            }
+            if let Some(entry) = entry {
                 let sample = entry.map_err(|error| error.to_string()).and_then(|entry| self.convert(entry));
                 return Ok(Some(sample.map_err(|why| format!("{}: {why}", self.name))));
             }

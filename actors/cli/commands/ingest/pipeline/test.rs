@@ -24,12 +24,12 @@ const STORED_RECORDS_DEFAULT: u64 = 100;
 #[derive(Args, Debug)]
 #[command(after_help = r#"Examples:
   millpond pipeline test shop.toml app.log
-  millpond pipeline test shop.toml app.log --format plain -l service_name=shop  as a Loki client would send it
+  millpond pipeline test shop.toml app.log --raw -l service_name=shop  as a Loki client would send it
   echo 'paid by ann@example.com' | millpond pipeline test shop.toml
   millpond pipeline test shop.toml --query '{service_name="shop"}' --since 6h --changed
 
-A log file is read as by `millpond send`, which already turns the keys of a JSON line into fields. With --format plain, each line
-reaches the pipeline as it is.
+A log file is read as by `millpond send`, which already turns the keys of a JSON line into fields. With --raw, each line
+reaches the pipeline as it does from a Loki client.
 
 Stored records have already passed the pipeline that was in force when they arrived. Reading them needs the role `read`.
 
@@ -55,6 +55,9 @@ pub(crate) struct TestArgs {
     labels: Vec<(String, String)>,
     #[command(flatten)]
     parsing: ParseOptions,
+    /// Treat the lines as a Loki client sends them: unparsed, so that `| json` fails on plain text
+    #[arg(long, conflicts_with = "format")]
+    raw: bool,
     /// Show only the records that the pipeline changes or drops, or on which a stage fails
     #[arg(long)]
     changed: bool,
@@ -77,7 +80,7 @@ pub(super) async fn run(args: &TestArgs) -> Result<ExitCode> {
     let range = args.range.bounds().unwrap_or_else(|error| error.exit());
     let pipeline = PipelineFile::read(&args.file)?.pipeline;
     let mut report = ChangeReport::new(pipeline, BufWriter::new(io::stdout()), args.json, args.changed);
-    report.options.may_be_split = args.parsing.format != InputFormatArg::Plain;
+    report.options.may_be_split = !args.raw;
     if let Some(query) = &args.query {
         let (filter, limit) = (RecordFilter::detect(query.clone()), args.limit.unwrap_or(STORED_RECORDS_DEFAULT));
         let mut client = QueryClient::new(&args.nodes)?;
@@ -90,7 +93,8 @@ pub(super) async fn run(args: &TestArgs) -> Result<ExitCode> {
             eprintln!("note: more records match; raise --limit to test them");
         }
     } else {
-        let mut samples = LogFileSamples::open(&log, &args.parsing, &args.labels)?;
+        let format = if args.raw { InputFormatArg::Plain } else { args.parsing.format };
+        let mut samples = LogFileSamples::open(&log, &ParseOptions { format, ..args.parsing.clone() }, &args.labels)?;
         for _ in 0..args.limit.unwrap_or(u64::MAX) {
             let Some(sample) = samples.next(|| report.flush())? else { break };
             report.add(sample)?;
