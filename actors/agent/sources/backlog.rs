@@ -28,6 +28,8 @@ pub(super) struct Backlog {
     /// The sources that start at the end, until their first survey is over.
     starting: HashSet<usize>,
     existing: HashSet<String>,
+    /// The names that were followed before. What they got during an outage is read, whichever source now selects them.
+    followed: HashSet<String>,
     /// What has not been reported yet, by reason.
     skipped: BTreeMap<&'static str, SkippedFiles>,
 }
@@ -37,12 +39,14 @@ impl Backlog {
     pub(super) fn new(
         selection: &Selection,
         saved: &BTreeMap<String, Vec<u8>>,
+        followed: &[&str],
         is_new: impl Fn(usize) -> bool,
     ) -> Self {
         let starts_at_end = |source: &usize| selection.sources[*source].start.start_at == Some(StartAt::End);
         Self {
             starting: (0..selection.sources.len()).filter(starts_at_end).filter(|source| is_new(*source)).collect(),
             existing: saved.keys().filter(|name| name.starts_with(EXISTING_PREFIX)).cloned().collect(),
+            followed: followed.iter().map(|name| (*name).to_owned()).collect(),
             skipped: BTreeMap::new(),
         }
     }
@@ -56,9 +60,11 @@ impl Backlog {
         since: &[Option<i64>],
         clock: Clock,
     ) -> Option<&'static str> {
-        let (_, pattern) = member.origin.as_ref()?;
+        let (origin, pattern) = member.origin.as_ref()?;
         let source = selection.patterns[*pattern].source;
-        if self.starting.contains(&source) || self.existing.contains(&saved_name(member, modified)) {
+        if self.starting.contains(&source) && !self.followed.contains(origin)
+            || self.existing.contains(&saved_name(member, modified))
+        {
             return Some("existed at the first start");
         }
         let age = i64::try_from(selection.sources[source].start.ignore_older?.as_nanos()).ok()?;
@@ -90,13 +96,15 @@ impl Backlog {
                 "skipped {bytes} bytes in files that {reason} ({count}); only their new lines are read:{names}{more}"
             ));
         }
-        let starting = std::mem::take(&mut self.starting);
+        let (starting, followed) = (std::mem::take(&mut self.starting), std::mem::take(&mut self.followed));
         if starting.is_empty() && self.existing.is_empty() {
             return;
         }
         let remaining = unknown.filter(|member| member.is_selected).filter_map(|member| {
-            let (name, (_, pattern)) = (saved_name(member, member.modified), member.origin.as_ref()?);
-            (starting.contains(&selection.patterns[*pattern].source) || self.existing.contains(&name)).then_some(name)
+            let (name, (origin, pattern)) = (saved_name(member, member.modified), member.origin.as_ref()?);
+            (starting.contains(&selection.patterns[*pattern].source) && !followed.contains(origin)
+                || self.existing.contains(&name))
+            .then_some(name)
         });
         let remaining: HashSet<String> = remaining.collect();
         let changed = remaining.symmetric_difference(&self.existing);

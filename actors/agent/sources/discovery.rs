@@ -83,10 +83,11 @@ impl Discovery {
         // A source whose patterns were edited, or expanded differently by a shell, is not new.
         let used = selection.patterns.iter().zip(&since).filter(|(_, since)| since.is_some());
         let used: HashSet<usize> = used.map(|(pattern, _)| pattern.source).collect();
-        let backlog = Backlog::new(&selection, saved, |source| times.is_empty() && !used.contains(&source));
+        let origins: Vec<&str> = origins.collect();
+        let backlog = Backlog::new(&selection, saved, &origins, |source| times.is_empty() && !used.contains(&source));
         // A new pattern that selects known logs replaces an old one, so what was rotated in between is still wanted.
         if let Some(replaced) = times.into_values().max() {
-            for index in origins.filter_map(|origin| selection.pattern_of(origin)) {
+            for index in origins.iter().filter_map(|origin| selection.pattern_of(origin)) {
                 since[index].get_or_insert(replaced);
             }
         }

@@ -92,3 +92,16 @@ fn the_header_and_the_encoding_of_skipped_text_still_apply() {
     follower.run(1).append("app.log", b"\xb0\xdc\n");
     assert_eq!(follower.settle().lines(), ["败"]);
 }
+
+#[test]
+fn a_new_source_does_not_skip_what_a_followed_name_got_during_an_outage() {
+    let mut follower = Follower::new(&["a.log"]);
+    follower.append("a.log", "before\n");
+    follower.run(2).crash();
+    follower.rename("a.log", "a.log.1");
+    follower.append("a.log", "meanwhile\n");
+    let mut added = follower.settings.files[0].clone();
+    (added.paths, added.start.start_at) = (vec![follower.path("*.log").display().to_string()], Some(StartAt::End));
+    follower.settings.files.insert(0, added);
+    assert_eq!(follower.settle().lines(), ["before", "meanwhile"]);
+}
