@@ -36,7 +36,7 @@ impl SecretElements {
         if key.start >= self.ends[spelling] {
             let opening = &text[name - OPENINGS[spelling].len()..name];
             let mut reader = ElementReader { text: &text[..self.string_end], opening, at: key.end, spans };
-            reader.element();
+            reader.element(&text[name..key.end]);
             self.ends[spelling] = reader.at;
         }
     }
@@ -81,9 +81,11 @@ impl ElementReader<'_> {
     }
 
     /// Reads from within the name of the start tag.
-    fn element(&mut self) {
+    fn element(&mut self, name: &[u8]) {
         let mut depth = usize::from(self.tag(TagKind::Start) == Some(TagKind::Start));
-        // Text is secret only once an end tag follows, because `<password>` is also a placeholder in messages.
+        // Text is secret only once an end tag follows, because `<password>` is also a placeholder in messages. If words come before the
+        // next start tag, as in a message, that must be the element's own.
+        let (mut namesakes, mut has_words) = (1, false);
         let (text, mut start, mut pending) = (self.text, self.at, Vec::new());
         while depth > 0 {
             let Some(end) = memmem::find(&text[self.at..], self.opening).map(|length| self.at + length) else {
@@ -91,11 +93,13 @@ impl ElementReader<'_> {
                 return;
             };
             self.at = end + self.opening.len();
+            let mut is_namesake = false;
             let kind = if self.take(&[CDATA]).is_some() {
                 self.character_data();
                 TagKind::Empty
             } else {
                 let kind = self.take(&SLASHES).map_or(TagKind::Start, |_| TagKind::End);
+                is_namesake = text[self.at..].get(..name.len()).is_some_and(|own| own.eq_ignore_ascii_case(name));
                 let is_named = text.get(self.at).is_some_and(|first| is_in_tag_name(first) || *first == b'\\');
                 // Comments and a stray `<` count as text. An end tag may be cut off.
                 let read = is_named.then(|| self.tag(kind)).flatten();
@@ -107,10 +111,15 @@ impl ElementReader<'_> {
             let end = end - if self.opening.starts_with(b"\\") { backslashes % 2 } else { 0 };
             pending.extend((skip(text, start, &SPACES) < end).then_some(start..end));
             start = self.at;
-            depth += usize::from(kind == TagKind::Start);
-            if kind == TagKind::End {
-                depth -= 1;
-                self.spans.append(&mut pending);
+            if kind == TagKind::Start {
+                has_words |= depth == 1 && !pending.is_empty();
+                (depth, namesakes) = (depth + 1, namesakes + usize::from(is_namesake));
+            } else if kind == TagKind::End {
+                namesakes -= usize::from(is_namesake);
+                depth = if namesakes == 0 { 0 } else { depth - 1 };
+                if is_namesake || !has_words {
+                    self.spans.append(&mut pending);
+                }
             }
         }
     }
