@@ -359,6 +359,12 @@ impl FieldsReader {
         self.grouping()?.partition(rows).scatter(out, map)
     }
 
+    /// See [`super::l1::SealedBlockReader::whole_hex_ids_from`].
+    pub(super) fn whole_hex_ids_from(&self) -> Result<usize, BlockError> {
+        let encodings = self.schemas.iter().flat_map(|schema| &schema.encodings);
+        Ok(encodings.map(ValueEncoding::hex_digits).fold(self.values.longest_hex_run()? + 1, usize::max))
+    }
+
     /// Keeps the rows with a field that matches the search.
     pub(super) fn retain(&self, search: FieldSearch<'_>, rows: &mut RowSelection) -> Result<(), BlockError> {
         let FieldSearch { needles, may_be_whole, ignored: (ignored_name, ignored_value) } = search;

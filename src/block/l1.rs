@@ -10,6 +10,7 @@ use millpond_base::limits::{BLOCK_DECOMPRESSED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK
 use super::BlockError;
 use super::column::{self, SealedBlockColumnsBuilder};
 use super::digest::digest;
+use super::fields::FieldsReader;
 use super::frame::{BlockContainer, BlockFormat, BlockReadAt, BlockWriter};
 use super::records::RecordReader;
 use super::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
@@ -150,6 +151,11 @@ impl SealedBlockReader {
     /// Returns the column name, stored size and uncompressed size of each frame.
     pub fn sizes(&self) -> impl Iterator<Item = (&'static str, u64, u64)> {
         self.block.sizes()
+    }
+
+    /// Returns the length from which a field value that contains a hexadecimal ID, in any case, is that ID and no more.
+    pub fn whole_hex_ids_from(&self) -> Result<usize, BlockError> {
+        FieldsReader::open(&self.block)?.map_or(Ok(0), |fields| fields.whole_hex_ids_from())
     }
 
     /// Returns a lazy reader of the records.

@@ -549,3 +549,28 @@ proptest! {
         }
     }
 }
+
+proptest! {
+    #[test]
+    fn a_hex_id_that_is_part_of_a_value_is_shorter_than_the_whole_ids(
+        columns in prop::collection::vec(("(|u=|a |\"/ |A)", 20..40_usize, "(|x|-7)", 1..9_u64, 1..300_u64), 1..3),
+        format in prop::sample::select(&[BlockFormat::V3, BlockFormat::V4][..]),
+    ) {
+        let value = |row: u64, (before, digits, after, rarity, distinct): &(String, usize, String, u64, u64)| {
+            let id = format!("1{:032x}0123456", xxh3_128(&(row % distinct).to_le_bytes()));
+            if row.is_multiple_of(*rarity) { format!("{before}{}{after}", &id[..*digits]) } else { "none".to_owned() }
+        };
+        let record = |row: u64| {
+            let metadata = (0..).zip(&columns).map(|(at, column): (u8, _)| (format!("f{at}").into(), value(row, column).into()));
+            ("t".to_owned(), Labels::new([("a", "b")]), row, Record { timestamp: 0, line: "".into(), metadata: metadata.collect() })
+        };
+        let block = SealedBlockReader::open(seal_as(format, (0..300).map(record).collect()).1).unwrap();
+        let from = block.whole_hex_ids_from().unwrap();
+        for (before, digits, after, ..) in &columns {
+            prop_assert!(from >= digits + usize::from(!before.is_empty() || !after.is_empty()), "{from}");
+        }
+        if let [(before, digits, after, 1, 100..)] = &columns[..] && before.is_empty() && after.is_empty() {
+            prop_assert_eq!(from, *digits);
+        }
+    }
+}

@@ -12,7 +12,7 @@ use super::super::column::{ColumnByteCursor, read_lengths};
 use super::super::frame::BlockContainer;
 use super::super::grouping::RowToGroupMap;
 use super::super::selection::RowSelection;
-use super::super::values::{EncodingIndex, FEW_VALUES, SLACK, ValuesReader, VariableValues};
+use super::super::values::{self, EncodingIndex, FEW_VALUES, SLACK, ValuesReader, VariableValues};
 use super::super::{BlockError, get_or_try_init};
 use super::TemplateColumnIds;
 use super::decoded::DecodedTemplate;
@@ -136,6 +136,14 @@ impl TemplatedText {
             let fits = ends.last().map_or(0, |end| *end as usize) == raw.len();
             if fits { Ok((ends, raw)) } else { Err(malformed("raw")) }
         })
+    }
+
+    /// Returns an upper bound on the runs of hexadecimal digits that contain a decimal one. Each is within a variable or a raw line.
+    pub(in super::super) fn longest_hex_run(&self) -> Result<usize, BlockError> {
+        let ((ends, raw), encodings) = (self.raw()?, self.encodings()?);
+        let longest = values::longest_hex_run(raw, ends).max(self.values.longest_hex_run()?);
+        let mut variables = 0..self.templates.last().map_or(0, |last| last.first + last.variables);
+        variables.try_fold(longest, |longest, variable| Ok(longest.max(encodings.get(variable)?.0.hex_digits())))
     }
 
     /// Returns a template's bytes, including the variable placeholders.

@@ -38,6 +38,7 @@ mod choose;
 mod decimal;
 mod encodings;
 mod find;
+mod hex_runs;
 mod map;
 mod read;
 #[cfg(test)]
@@ -60,6 +61,7 @@ use super::{BlockError, get_or_try_init};
 pub(super) use decimal::EXACT_FLOAT_MAX;
 pub(super) use encodings::{EncodingCursor, EncodingIndex};
 pub(super) use find::{MatchVerdict, MatchedPositions, ValuePredicate, ValueSearchHint};
+pub(super) use hex_runs::longest_hex_run;
 pub(super) use map::ColumnMapper;
 pub use map::ValueMapper;
 pub(super) use read::VariableValues;
@@ -387,6 +389,16 @@ impl ValueEncoding {
                 }
             }
         })
+    }
+
+    /// Returns the length of the longest hex-encoded values, or 0 if there are none.
+    pub(super) fn hex_digits(&self) -> usize {
+        match self {
+            Self::Hex { digits, .. } => usize::from(*digits),
+            Self::Dictionary { dictionary, .. } => dictionary.hex_digits(),
+            Self::PartialDictionary { both, .. } => both[0].1.hex_digits().max(both[1].1.hex_digits()),
+            Self::Constant { .. } | Self::Numbers { .. } | Self::Decimals { .. } | Self::StoredStrings { .. } => 0,
+        }
     }
 
     /// Returns true if any values are hex-encoded (if `hex` is set) or integer-encoded (if not).

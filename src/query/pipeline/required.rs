@@ -26,6 +26,11 @@ pub trait ChunkFilters {
     /// Returns false only if no field has the value.
     fn may_contain_value(&mut self, value: ValueKey) -> bool;
 
+    /// Returns false only if no field has a hexadecimal ID of this length as part of a longer value.
+    fn may_embed_hex_id(&mut self, _digits: usize) -> bool {
+        true
+    }
+
     /// Returns true if `test` accepts the labels of any stream that the query reads.
     fn any_stream(&mut self, test: &dyn Fn(&Labels) -> bool) -> bool;
 }

@@ -85,6 +85,12 @@ impl ChunkFilters for UnreadChunk<'_> {
         self.may_contain(FilterLookup::Value(value))
     }
 
+    fn may_embed_hex_id(&mut self, digits: usize) -> bool {
+        let ChunkSource::Sealed(block) = self.source else { return true };
+        // The tier has an index of long IDs.
+        block.segment.object().is_some() || !block.whole_hex_ids_from().is_ok_and(|from| digits >= from)
+    }
+
     fn any_stream(&mut self, test: &dyn Fn(&Labels) -> bool) -> bool {
         let Self { source, streams } = self;
         source

@@ -36,6 +36,23 @@ impl SegmentBlockRef {
         self.segment.blocks()[self.block].bytes() as usize
     }
 
+    /// A block read from the wrong position has valid checksums too, so this compares its summary with the one in the segment's index. No
+    /// frame may be read before that, or it would be cached under the key of the right block.
+    fn open(&self) -> Result<SealedBlockReader, BlockError> {
+        let block =
+            SealedBlockReader::open_at(Arc::new(self.clone()), self.len(), self.segment.shared_streams_of(self.block))?;
+        let is_expected = block.summary() == self.segment.blocks()[self.block].summary;
+        if is_expected { Ok(block) } else { Err(BlockError::Malformed { part: "summary" }) }
+    }
+
+    /// See [`SealedBlockReader::whole_hex_ids_from`]. It is cached in place of a frame at the header's offset, so that later searches need
+    /// not open the block.
+    pub(super) fn whole_hex_ids_from(&self) -> Result<usize, BlockError> {
+        let cached =
+            self.frame(0, &|| Ok(Bytes::copy_from_slice(&self.open()?.whole_hex_ids_from()?.to_le_bytes())))?;
+        Ok(cached.first_chunk().map_or(usize::MAX, |bytes| usize::from_le_bytes(*bytes)))
+    }
+
     /// Returns the read that downloads the block, if it is in the tier.
     pub(super) fn tier_read(&self) -> Option<TierRead> {
         let (object, range) = (Arc::clone(self.segment.object()?), self.segment.blocks()[self.block].range());
@@ -96,15 +113,7 @@ impl ChunkSource {
                 let error = segment.read(0).expect_err("reading a lost segment always fails");
                 return Err(unreadable(shard, &self.summary(), &error));
             }
-            Self::Sealed(location) => {
-                let streams = location.segment.shared_streams_of(location.block);
-                SealedBlockReader::open_at(Arc::new(location.clone()), location.len(), streams).and_then(|block| {
-                    // A block read from the wrong position has valid checksums too, so compare its summary with the one in the segment's
-                    // index. No frame may be read before this check, or it would be cached under the key of the right block.
-                    let summary_matches = block.summary() == self.summary();
-                    if summary_matches { block.records() } else { Err(BlockError::Malformed { part: "summary" }) }
-                })
-            }
+            Self::Sealed(location) => location.open().and_then(|block| block.records()),
         };
         records.map_err(|error| self.query_error(shard, &error))
     }

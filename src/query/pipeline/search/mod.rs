@@ -163,8 +163,8 @@ impl Term {
             Self::All(terms) => terms.iter().all(|term| term.may_be_in(chunk)),
             Self::Any(terms) => terms.iter().any(|term| term.may_be_in(chunk)),
             Self::Value(value) => value.may_be_in(chunk),
-            // No filter rules out part of a field value. A text uses them to skip columns instead.
-            Self::Not(_) | Self::Text(_) | Self::Pattern(_) => true,
+            Self::Text(text) => text.may_be_in(chunk),
+            Self::Not(_) | Self::Pattern(_) => true,
         }
     }
 

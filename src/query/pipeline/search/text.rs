@@ -16,6 +16,7 @@ use millpond_block::value_keys::{ValueKey, fold_case};
 use millpond_block::{BlockError, SearchStrings};
 
 use super::{SearchedChunk, remove, retain_lines};
+use crate::pipeline::ChunkFilters;
 use crate::tenant_label::TENANT_LABEL;
 
 /// The longest string that columns are searched for. This bounds the time per byte, whatever the data is.
@@ -29,6 +30,7 @@ pub(super) struct TextTerm {
     /// A string that every matching text contains, and its key as a whole field value.
     needle: Option<(SearchStrings, ValueKey)>,
     is_exact: bool,
+    is_hex_id: bool,
     /// Whether a JSON line could have a character of the text as an escape.
     may_be_escaped: bool,
     ids: IdBloomKeys,
@@ -83,6 +85,10 @@ impl TextTerm {
         let (ids, long_ids) = (IdBloomKeys::in_any_case(all.as_bytes()), LongIdKeys::of(all.as_bytes()));
         Self {
             is_exact: longest == all,
+            is_hex_id: longest == all
+                && !long_ids.is_empty()
+                && !ids.is_empty()
+                && all.bytes().all(|byte| byte.is_ascii_hexdigit()),
             may_be_escaped: all.contains(is_escaped_in_json),
             parts,
             needle,
@@ -103,6 +109,15 @@ impl TextTerm {
 
     fn is_in_labels(&self, labels: &Labels) -> bool {
         labels.iter().any(|(name, value)| name != TENANT_LABEL && self.is_in(value))
+    }
+
+    /// No filter rules out part of a field value, so this is false only for a long hexadecimal ID. Other texts use them to skip columns.
+    pub(super) fn may_be_in(&self, chunk: &mut dyn ChunkFilters) -> bool {
+        let Some((_, key)) = self.needle.as_ref().filter(|_| self.is_hex_id) else { return true };
+        chunk.may_embed_hex_id(self.parts[0].len())
+            || chunk.may_contain_value(*key)
+            || chunk.may_contain_ids(&self.ids)
+            || chunk.any_stream(&|labels| self.is_in_labels(labels))
     }
 
     pub(super) fn retain(&self, chunk: &mut SearchedChunk<'_>, rows: &mut RowSelection) -> Result<(), BlockError> {
