@@ -5,6 +5,7 @@
 
 mod metric;
 mod passes;
+mod periods;
 mod ranges;
 mod stages;
 

@@ -16,6 +16,8 @@ pub const QUERY_DEADLINE_MAX: Duration = Duration::from_secs(3_600);
 pub const QUERY_BYTES_MAX: usize = 64 * MIB;
 /// A metric query is refused if one of this many equal partitions of its series does not fit in its memory.
 pub const PARTITIONS_MAX: u64 = 4_096;
+/// A range query whose series are too large for that is evaluated in at most this many periods. Each reads its windows again.
+pub const QUERY_PERIODS_MAX: u32 = 256;
 /// The maximum number of hash buckets by which `topk` rules series out. At four bytes each, they fit in one message.
 pub const PARTITION_BUCKETS_MAX: usize = 1 << 20;
 /// The cache of decompressed frames has one slot for this many bytes of its capacity. Its tables then take under 6% of it, and only

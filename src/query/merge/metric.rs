@@ -2,13 +2,14 @@
 //!
 //! The first pass reads all series. If they do not fit, quantiles are sketched, and the query is evaluated in [`Stage`]s, each of which
 //! reads the shards once per partition. Nothing is written to disk. Every pass sees the records that were acknowledged before the query
-//! began, and each series comes from one pass.
+//! began, and each value comes from one pass. If a single series is too large, all this is repeated for shorter [`Periods`].
 
 use std::mem::take;
 
 use millpond_base::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX, SERIES_MAX};
 
 use super::passes::PassPlanner;
+use super::periods::Periods;
 use super::ranges::RangeAccumulator;
 use super::stages::{BoundExpr, Input, Stage};
 use super::{ResultData, mismatch};
@@ -68,7 +69,9 @@ impl MergeLimits {
 
 #[derive(Debug)]
 pub(super) struct MetricMerger {
+    /// The query for the current period.
     query: MetricQuery,
+    periods: Periods,
     limits: MergeLimits,
     /// The query with the results of the finished stages, and their size.
     remaining: BoundExpr,
@@ -113,6 +116,7 @@ impl MetricMerger {
     pub(super) fn new(query: &MetricQuery, limits: MergeLimits) -> Self {
         let (remaining, query, pass) = (BoundExpr::new(&query.expr), query.clone(), Pass::default());
         let mut merger = Self {
+            periods: Periods::new(query.points),
             query,
             limits,
             remaining,
@@ -123,6 +127,10 @@ impl MetricMerger {
             is_truncated: false,
             result: None,
         };
+        // Fingerprints are never slower than labels, so a distinct count need not try those first.
+        if merger.only_stage().is_some_and(|stage| merger.is_distinct_count(&stage)) {
+            merger.begin_stage(0).expect("a stage is left, so nothing is evaluated");
+        }
         merger.begin_pass();
         merger
     }
@@ -154,39 +162,67 @@ impl MetricMerger {
 
     pub(super) fn bytes(&self) -> usize {
         let of_stage = self.stage.as_ref().map_or(0, |running| running.reducer.bytes() + running.bounds.bytes());
-        self.pass.bytes + self.pass.bounds.bytes() + of_stage + self.known_bytes
+        self.pass.bytes + self.pass.bounds.bytes() + of_stage + self.known_bytes + self.periods.bytes
     }
 
     /// See [`super::ResultMerger::prefers_passes`].
     pub(super) fn prefers_passes(&self) -> bool {
-        let is_first = self.limits.may_partition && self.stage.is_none() && self.pass.reads.len() == 1;
-        is_first
-            && self
-                .remaining
-                .first_stage(0)
-                .is_some_and(|stage| self.is_top_of_sums(&stage) || self.is_distinct_count(&stage))
+        self.only_stage().is_some_and(|stage| self.is_top_of_sums(&stage))
+    }
+
+    /// Returns the stage of a query with one range aggregation, unless it has begun.
+    fn only_stage(&self) -> Option<Stage> {
+        let is_first = self.limits.may_partition && self.stage.is_none() && self.remaining.inputs.len() == 1;
+        is_first.then(|| self.remaining.first_stage(0)).flatten()
     }
 
     /// See [`super::ResultMerger::end_pass`].
     pub(super) fn end_pass(&mut self, outcome: Result<(), QueryError>) -> Result<bool, QueryError> {
-        let pass = take(&mut self.pass);
-        match (self.stage.take(), outcome) {
-            (Some(running), Ok(())) => self.reduce(running, pass)?,
-            (Some(running), Err(error)) => self.narrow(running, error)?,
-            (None, outcome) => match outcome.and_then(|()| self.evaluate(&self.remaining, pass.reads)) {
-                Ok(value) => self.result = Some(value),
-                Err(error) if error.is_too_large() && self.limits.may_partition => {
-                    let ranges = self.query.expr.ranges();
-                    self.is_sketched = ranges.iter().any(|range| range.op == RangeOp::QuantileOverTime);
-                    self.begin_stage(0)?;
-                }
-                Err(error) => return Err(error),
-            },
+        match self.evaluate_pass(outcome) {
+            Err(error) if error.is_too_large() && self.limits.may_partition && self.periods.narrow() => {
+                self.begin_period()
+            }
+            evaluated => evaluated?,
+        }
+        if let Some(value) = self.result.take_if(|_| self.periods.is_divided()) {
+            // Series that were dropped from one period would have holes.
+            if self.periods.advance(value.into_vector()) > self.limits.series && !self.limits.may_truncate
+                || self.is_truncated
+            {
+                return Err(QueryError::TooManySeries { max: self.limits.series });
+            }
+            self.limits.check_memory(2 * self.periods.bytes)?;
+            self.begin_period();
         }
         if self.result.is_none() {
             self.begin_pass();
         }
         Ok(self.result.is_none())
+    }
+
+    /// Completes the result if no period is left.
+    fn begin_period(&mut self) {
+        (self.remaining, self.known_bytes, self.stage) = (BoundExpr::new(&self.query.expr), 0, None);
+        self.is_truncated = false;
+        let current = self.periods.current();
+        self.query.points = current.unwrap_or(self.periods.whole);
+        self.result = current.is_none().then(|| MetricValue::Vector(self.periods.take_series()));
+    }
+
+    fn evaluate_pass(&mut self, outcome: Result<(), QueryError>) -> Result<(), QueryError> {
+        let pass = take(&mut self.pass);
+        match (self.stage.take(), outcome) {
+            (Some(running), Ok(())) => self.reduce(running, pass),
+            (Some(running), Err(error)) => self.narrow(running, error),
+            (None, outcome) => match outcome.and_then(|()| self.evaluate(&self.remaining, pass.reads)) {
+                Err(error) if error.is_too_large() && self.limits.may_partition => {
+                    let ranges = self.query.expr.ranges();
+                    self.is_sketched = ranges.iter().any(|range| range.op == RangeOp::QuantileOverTime);
+                    self.begin_stage(0)
+                }
+                value => value.map(|value| self.result = Some(value)),
+            },
+        }
     }
 
     fn begin_pass(&mut self) {
@@ -297,7 +333,9 @@ impl MetricMerger {
         }
         let cutoff = running.reducer.cutoff();
         let suffices = |bound| cutoff.is_none_or(|cutoff| windows.of_sum(bound) >= cutoff);
-        let free = limits.bytes.saturating_sub(running.reducer.bytes() + running.bounds.bytes() + self.known_bytes);
+        let free = limits
+            .bytes
+            .saturating_sub(running.reducer.bytes() + running.bounds.bytes() + self.known_bytes + self.periods.bytes);
         // The rest is for the reads in flight.
         if running.planner.advance(pass.bytes, free / 3 * 2)
             || running.planner.next_buckets(&mut running.bounds, suffices)

@@ -19,7 +19,7 @@ use crate::ast::LabelGrouping;
 use crate::error::QueryError;
 use crate::fingerprints::{Fingerprint, FingerprintSet, fingerprint, partition_hash};
 use crate::partial::{CountTable, NameValuePairs, PartialData};
-use crate::partition::{BucketBounds, SeriesPartition};
+use crate::partition::{BucketBounds, HASHES, SeriesPartition};
 use crate::pipeline::{ColumnarPlan, ERROR, LogPipeline, PipelineInput, matches_any_name};
 use crate::plan::{CountQuery, EvalPoints, encode};
 use crate::range::PointRange;
@@ -60,7 +60,9 @@ struct DistinctSeries {
 
 impl DistinctSeries {
     fn add(&mut self, mut found: Vec<Fingerprint>) {
-        found.retain(|found| self.partition.contains(partition_hash(found)));
+        if self.partition.hashes != (0..HASHES) {
+            found.retain(|found| self.partition.contains(partition_hash(found)));
+        }
         self.set.extend(&found);
     }
 }
@@ -83,7 +85,7 @@ pub(super) struct WindowCounter {
     windows: SlidingWindows,
     grouping: Option<LabelGrouping>,
     series: SeriesCounts,
-    /// If set, it takes the place of `series`.
+    /// If set, `series` has only what stored counts have answered. Those serve only a pass that reads all series.
     distinct: Option<DistinctSeries>,
     /// Caches the outcome for each stream's records that have no field that the query reads.
     by_stream: PerStreamCache<RecordOutcome>,
@@ -95,6 +97,7 @@ impl WindowCounter {
     pub(super) fn new(query: &CountQuery) -> Result<Self, QueryError> {
         let pipeline = LogPipeline::new(&query.logs.stages)?;
         let distinct = query.partition.clone().filter(|partition| partition.only_fingerprints);
+        let index = PartitionIndex::new(query.partition.as_ref().filter(|_| distinct.is_none()));
         Ok(Self {
             distinct: distinct.map(|partition| DistinctSeries { partition, set: FingerprintSet::default() }),
             plan: ColumnarPlan::for_metric(&pipeline, None, query.grouping.as_ref()),
@@ -103,7 +106,7 @@ impl WindowCounter {
             bytes_of_lines: query.bytes,
             windows: SlidingWindows { points: query.points, window: query.window },
             grouping: query.grouping.clone(),
-            series: SeriesCounts { index: PartitionIndex::new(query.partition.as_ref()), held: 0 },
+            series: SeriesCounts { index, held: 0 },
             by_stream: PerStreamCache::default(),
             set_aside: None,
         })
@@ -118,7 +121,7 @@ impl WindowCounter {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        let found = self.distinct.as_ref().map_or(self.series.bytes(), |distinct| distinct.set.bytes());
+        let found = self.series.bytes() + self.distinct.as_ref().map_or(0, |distinct| distinct.set.bytes());
         found + self.set_aside.as_ref().map_or(0, |(_, series)| series.bytes()) + self.plan.bytes()
     }
 
@@ -169,7 +172,9 @@ impl WindowCounter {
     }
 
     fn may_use_stored_counts(&self) -> bool {
-        self.pipeline.needs_only_stored_data() && !self.bytes_of_lines && self.distinct.is_none()
+        self.pipeline.needs_only_stored_data()
+            && !self.bytes_of_lines
+            && self.distinct.as_ref().is_none_or(|distinct| distinct.partition.hashes == (0..HASHES))
     }
 
     /// Returns true if the query's result can depend on a field with this name. The pipeline must need only stored data.
@@ -316,10 +321,15 @@ impl WindowCounter {
     }
 
     pub(super) fn finish(self) -> (PartialData, BucketBounds) {
-        if let Some(distinct) = self.distinct {
+        let ((keys, counts), mut table) = (self.series.index.inside.into_parts(), CountTable::default());
+        if let Some(mut distinct) = self.distinct {
+            let counted = keys
+                .iter()
+                .zip(counts)
+                .filter_map(|(key, counts)| (!counts.into_runs(1, false).is_empty()).then_some(key));
+            distinct.add(counted.map(fingerprint).collect());
             return (PartialData::Fingerprints(distinct.set.into_list()), BucketBounds::default());
         }
-        let ((keys, counts), mut table) = (self.series.index.inside.into_parts(), CountTable::default());
         for (series, counts) in counts.into_iter().enumerate() {
             table.push(keys.get(series), |out| counts.append_to(self.windows.points.count, self.bytes_of_lines, out));
         }

@@ -95,7 +95,7 @@ fn a_distinct_count_takes_fewer_passes_with_fingerprints() {
             assert_eq!(found.unwrap().data, run(&shards, query, MergeLimits::default()).0.unwrap().data);
             passes
         });
-        assert!(passes[0] == 2 && passes[1] > 3 && passes[2] > 2 * passes[1], "{passes:?}");
+        assert!(passes[0] == 1 && passes[1] > 2 && passes[2] > 2 * passes[1], "{passes:?}");
     }
 }
 
@@ -141,6 +141,31 @@ fn a_quantile_is_sketched_with_a_warning_only_if_its_values_do_not_fit() {
         panic!("not vectors")
     };
     assert!((sketched[0].1 / exact[0].1 - 1.0).abs() < 0.004, "{sketched:?} and {exact:?}");
+}
+
+#[test]
+fn a_series_that_is_too_large_is_evaluated_in_periods() {
+    let (shards, parameters) =
+        (shards(), RangeParameters { start: 0, end: 42, step: Some(1), ..RangeParameters::default() });
+    let query = Query::range(
+        "quantile_over_time(0.9, {app=~`.+`} | logfmt | unwrap took [3ns]) by () or vector(0)",
+        parameters,
+    )
+    .unwrap();
+    let series = |limits| {
+        let (ResultData::Matrix(points, series), notices) =
+            run(&shards, &query, limits).0.map(|it| (it.data, it.notices)).unwrap()
+        else {
+            panic!("not a matrix")
+        };
+        assert_eq!((points.count, series.len(), notices.is_empty()), (43, 1, limits == MergeLimits::default()));
+        series[0].points.clone()
+    };
+    let (exact, joined) = (series(MergeLimits::default()), series(MergeLimits { bytes: 12_000, ..SMALL }));
+    let is_close =
+        |(one, other): (&(u32, f64), &(u32, f64))| one.0 == other.0 && (one.1 - other.1).abs() <= 0.004 * one.1;
+    assert!(joined.len() == 43 && exact.iter().zip(&joined).all(is_close), "{exact:?} and {joined:?}");
+    assert!(run(&shards, &query, MergeLimits { bytes: 500, ..SMALL }).0.unwrap_err().is_too_large());
 }
 
 #[test]
