@@ -141,10 +141,29 @@ pub fn sent_name(stored: &str) -> &str {
     stored[stem.len()..].find(NUMBER_MARK).filter(|_| !stem.is_ascii()).map_or(stored, |at| &stored[..stem.len() + at])
 }
 
-/// Appends `key` to a label name, replacing invalid characters. A leading digit is kept as it is.
-pub fn push_label_name(name: &mut String, key: &str) {
-    let is_plain = |character: char| character.is_ascii_alphanumeric() || character == '_';
-    name.extend(key.chars().map(|character| if is_plain(character) { character } else { '_' }));
+/// Appends `key` to a field name, replacing invalid characters. A leading digit is kept as it is.
+pub fn push_field_name(name: &mut String, key: &str) {
+    name.extend(key.chars().map(|character| if is_field_name_char(character) { character } else { '_' }));
+}
+
+/// How a query treats the characters beyond ASCII in names and words.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Spelling {
+    /// As Loki and the releases up to 0.2.0 do: in a name, each becomes `_`, and none ends a word.
+    #[default]
+    Ascii,
+    Unicode,
+}
+
+impl Spelling {
+    /// Returns the name under which a query sees a stored field.
+    #[inline]
+    pub fn name_of(self, stored: &str) -> Cow<'_, str> {
+        match self {
+            Self::Unicode if !stored.is_ascii() => field_name(sent_name(stored)),
+            Self::Unicode | Self::Ascii => label_name(stored),
+        }
+    }
 }
 
 impl fmt::Display for Labels {

@@ -3,7 +3,7 @@
 //! A topic returns the messages that were produced. A feed returns a record as a query would: the line as the value, the stream's labels as
 //! the key, and the fields as headers.
 
-use millpond_base::label::Labels;
+use millpond_base::label::{Labels, sent_name};
 use millpond_decode::protocol::kafka::{BatchWriter, Header, Message, StoredMessage};
 use millpond_query::partial::{PartialRecord, PartialRecords};
 
@@ -74,8 +74,9 @@ fn encode_from(
         let mut push = |message: &Message<'_>| writer.push(base.of_message(*offset), message, bytes_max);
         let fits = if let Some(keys) = keys {
             headers.clear();
-            headers
-                .extend(metadata.iter().chain(parsed).map(|(name, value)| (name.as_bytes(), Some(value.as_bytes()))));
+            headers.extend(
+                metadata.iter().chain(parsed).map(|(name, value)| (sent_name(name).as_bytes(), Some(value.as_bytes()))),
+            );
             let (key, value) = (keys.get(*stream as usize).map(String::as_bytes), Some(line.as_bytes()));
             push(&Message { timestamp: timestamp.div_euclid(1_000_000), key, value, headers: &headers })
         } else {

@@ -2,7 +2,7 @@
 
 use millpond_base::label::{Labels, NUMBER_MARK, SERVICE_LABEL, field_name, label_name, sent_name};
 use millpond_base::record::Record;
-use millpond_decode::normalize::finish_again;
+use millpond_decode::normalize::{TextPairs, access_fields, finish_again};
 
 use crate::PipelineCounts;
 
@@ -46,6 +46,12 @@ impl PipelineRecord {
     /// Returns the value of a field or, failing that, of a label.
     pub(crate) fn value(&self, name: &str) -> Option<&str> {
         self.field_index(name).map(|at| self.record.metadata[at].1.as_str()).or_else(|| self.labels.get(name))
+    }
+
+    /// Returns the fields that `send` or the agent took from the line of an access log.
+    pub(crate) fn derived_fields(&self) -> TextPairs {
+        let derived = if self.may_be_split { access_fields(&self.record.line) } else { Vec::new() };
+        if derived.iter().all(|field| self.record.metadata.contains(field)) { derived } else { Vec::new() }
     }
 
     /// Replaces the labels. Every stream has a service, so that one stays unless it is replaced.

@@ -1,7 +1,7 @@
 //! Tests of pipeline files and of each kind of stage.
 #![cfg(test)]
 
-use millpond_base::label::Labels;
+use millpond_base::label::{Labels, sent_name};
 use millpond_base::limits;
 use millpond_base::record::{Record, StreamRecords};
 use millpond_decode::protocol::TimestampBounds;
@@ -353,6 +353,8 @@ fn an_xml_element_loses_its_nested_text_and_attributes_however_it_is_escaped() {
         "<password><v><![CDATA[#]]></v></password><a>b</a>",
         "<password><value>#</val",
         "usage: login <password> <host> now",
+        "usage: login <password> failed with <code>401</code>",
+        "<pin>#<a>#</pin><user>ann</user>",
     ] {
         let spellings = |xml: &str| {
             let escaped = entities(xml).replace('>', "&gt;");
@@ -530,4 +532,39 @@ fn a_condition_that_cannot_be_evaluated_keeps_the_record_and_runs_a_redaction() 
     let output =
         run(r#"{kind='logql', query='| json | level = "error" | drop secret'}"#, &["plain"], &[("secret", "x")]);
     assert!(shown(&output)[0].ends_with("plain |"), "{:?}", shown(&output));
+}
+
+#[test]
+fn extracted_names_keep_their_spelling_and_a_stage_with_their_ascii_name_still_removes_them() {
+    let fields = |query: &str| {
+        let (streams, _) = run(&format!("{{kind='logql', query='{query}'}}"), &[r#"{"用户":"a","密码":"b"}"#], &[]);
+        let names = streams[0].records[0].metadata.iter().map(|(name, _)| sent_name(name.as_str()).to_owned());
+        names.filter(|name| name != "detected_level").collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(fields("| json"), "密码 用户");
+    assert_eq!(fields("| json | drop 密码"), "用户");
+    assert_eq!(fields("| json | keep __"), "用户");
+    assert_eq!(fields(r#"| json | __="a" | drop __"#), "");
+    assert_eq!(fields(r#"| json | label_format __="x""#), "__");
+    assert_eq!(pipeline("{kind='drop', match='| 用户=`a`'}").new_key(), Some("| unicode()"));
+}
+
+#[test]
+fn the_fields_of_an_access_log_shadow_no_parser_and_follow_a_new_line() {
+    let line = r#"1.2.3.4 - - [21/Dec/2026:20:00:00 +0000] "GET /a?debug HTTP/1.1" 200 5"#;
+    let sent = stream(&[line], &[("client", "1.2.3.4"), ("method", "GET"), ("path", "/a"), ("status", "200")]);
+    let fields = |query: &str| {
+        let pipeline = pipeline(&format!("{{kind='logql', query='{query}'}}"));
+        let output = pipeline.run(&sent, &BOUNDS, RunOptions { may_be_split: true, sheds: false }).unwrap();
+        shown(&output).concat().rsplit(" | ").next().unwrap().to_owned()
+    };
+    assert_eq!(
+        fields("| regexp `GET (?P<path>[^ ]*)` | path=~`.*debug`"),
+        "path=/a?debug client=1.2.3.4 method=GET status=200"
+    );
+    assert_eq!(
+        fields("| line_format `{{ __line__ | replace \"3.4\" \"0.0\" }}`"),
+        "client=1.2.0.0 method=GET path=/a status=200"
+    );
+    assert_eq!(fields("| status=200 | drop client"), "method=GET path=/a status=200");
 }

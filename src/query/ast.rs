@@ -7,6 +7,7 @@ mod text;
 
 use serde::{Deserialize, Serialize};
 
+use millpond_base::label::Spelling;
 pub use millpond_base::matcher::{LabelMatchOp, Matcher};
 pub(super) use text::{DurationLiteral, STAGES, SizeLiteral};
 
@@ -67,16 +68,37 @@ pub enum PipelineStage {
     /// `| extract()`: acts as `| json` on a line that starts with `{` after any JSON whitespace, and as `| logfmt` on any other, but never
     /// sets an error. An unquoted logfmt value may contain `=`.
     Extract,
+    /// `| unicode()`: gives the whole pipeline [`Spelling::Unicode`], wherever it stands. Nodes that predate the cluster version
+    /// `RECOVERY` reject it.
+    Unicode,
+    /// Like `Extract`, for only these names, which it also finds in a line that is cut off or has too many keys. Statistics use it, and it
+    /// has no syntax. Nodes that predate the cluster version `RECOVERY` reject it.
+    ExtractOnly(Vec<String>),
 }
 
 impl PipelineStage {
-    /// Returns true if the stage only decides whether a record is kept.
+    /// Returns the spelling of a pipeline with these stages.
+    pub fn spelling_of(stages: &[Self]) -> Spelling {
+        if stages.contains(&Self::Unicode) { Spelling::Unicode } else { Spelling::Ascii }
+    }
+
+    /// Returns true if the stage changes no record.
     pub fn is_filter(&self) -> bool {
-        matches!(self, Self::Filter(_) | Self::Labels(_) | Self::Search(_))
+        matches!(self, Self::Filter(_) | Self::Labels(_) | Self::Search(_) | Self::Unicode)
     }
 }
 
 impl LogExpr {
+    pub fn spelling(&self) -> Spelling {
+        PipelineStage::spelling_of(&self.stages)
+    }
+
+    pub fn use_unicode(&mut self) {
+        if self.spelling() == Spelling::Ascii {
+            self.stages.insert(0, PipelineStage::Unicode);
+        }
+    }
+
     /// Returns true if a stage is unknown to nodes that predate the cluster version `SCALING`.
     pub fn has_search_stage(&self) -> bool {
         self.stages.iter().any(|stage| matches!(stage, PipelineStage::Search(_) | PipelineStage::Extract))
@@ -411,6 +433,18 @@ pub enum MetricExpr {
         /// The regular expression of `label_replace`. It must match the whole value of the source label.
         regex: String,
     },
+}
+
+impl MetricExpr {
+    /// Returns the log queries of the range aggregations.
+    pub fn logs_mut(&mut self) -> Vec<&mut LogExpr> {
+        match self {
+            Self::Number(_) | Self::Vector(_) => Vec::new(),
+            Self::Range(range) => vec![&mut range.logs],
+            Self::Aggregate { inner, .. } | Self::LabelReplace { inner, .. } => inner.logs_mut(),
+            Self::Binary { left, right, .. } => left.logs_mut().into_iter().chain(right.logs_mut()).collect(),
+        }
+    }
 }
 
 impl LineFilterOp {

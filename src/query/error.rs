@@ -260,6 +260,8 @@ pub enum QueryError {
         "plain search, patterns and field counts are available after `millpond upgrade finish`; until then, use LogQL"
     )]
     UpgradeUnfinished,
+    #[error("names beyond ASCII and `| unicode()` are available after `millpond upgrade finish`")]
+    UnicodeUnavailable,
     /// The tenant has reached its limit of concurrent queries.
     #[error("too many concurrent queries for this tenant: the limit is {max}")]
     TooManyQueries { max: usize },
@@ -320,6 +322,7 @@ impl QueryError {
             | Self::Memory { .. }
             | Self::AnswerTooLarge { .. }
             | Self::UpgradeUnfinished
+            | Self::UnicodeUnavailable
             | Self::DeleteUnapplied { .. }
             | Self::Removed { .. } => ErrorClass::Refuse,
             Self::Storage { .. }

@@ -1,5 +1,7 @@
 //! The LogQL lexer, which splits a query into tokens with positions.
 
+use millpond_base::label::is_field_name_char;
+
 use super::ast::{DurationLiteral, SizeLiteral};
 use super::error::{ParseErrorKind, QueryError};
 use super::time;
@@ -127,7 +129,7 @@ pub fn without_values(text: &str) -> String {
 }
 
 fn is_name(c: char) -> bool {
-    c.is_ascii_alphanumeric() || c == '_' || c == ':'
+    is_field_name_char(c) || c == ':'
 }
 
 impl LogQlLexer<'_> {
@@ -169,8 +171,8 @@ impl LogQlLexer<'_> {
         match c {
             '"' => self.quoted(),
             '`' => self.raw(),
-            c if c.is_ascii_alphabetic() || c == '_' || c == ':' => Ok(LogQlToken::Name(self.take_while(is_name))),
             c if c.is_ascii_digit() => self.number(),
+            c if is_name(c) && (c.is_ascii() || self.has_letter()) => Ok(LogQlToken::Name(self.take_while(is_name))),
             '.' if self.rest[1..].starts_with(|c: char| c.is_ascii_digit()) => self.number(),
             c => {
                 if let Some(flag) = self.one_of(&FLAGS)
@@ -182,6 +184,11 @@ impl LogQlLexer<'_> {
                 Ok(LogQlToken::Symbol(self.consume(symbol)))
             }
         }
+    }
+
+    /// Returns true if the next name has a letter, unlike a stray `（` or `≥`.
+    fn has_letter(&self) -> bool {
+        self.rest.chars().take_while(|c| is_name(*c)).any(char::is_alphabetic)
     }
 
     fn one_of(&self, known: &[&'static str]) -> Option<&'static str> {
@@ -348,7 +355,7 @@ mod tests {
     fn positions_count_lines_and_characters() {
         let position = |line, column| TextPosition { line, column };
         let found: Vec<TextPosition> = tokens("ä\u{301}").into_iter().map(|(_, position)| position).collect();
-        assert_eq!(found, [position(1, 1)]);
+        assert_eq!(found, [position(1, 1), position(1, 3)]);
         let found: Vec<TextPosition> = tokens("`é` a # x\r\n\n  b").into_iter().map(|(_, position)| position).collect();
         assert_eq!(found, [position(1, 1), position(1, 5), position(3, 3), position(3, 4)]);
     }

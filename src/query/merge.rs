@@ -14,7 +14,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use millpond_base::id::ShardId;
-use millpond_base::label::Labels;
+use millpond_base::label::{Labels, Spelling};
 use millpond_base::limits::PAGE_BYTES_MAX;
 use millpond_base::retention::HiddenRecordsFilter;
 
@@ -110,13 +110,16 @@ pub struct ResultMerger {
     cursor: Option<RecordId>,
 }
 
-/// Converts a shard's records into result records.
-pub fn records(shard: ShardId, found: PartialRecords) -> Vec<ResultRecord> {
+/// Converts a shard's records into result records. A shard may return fields under their stored names.
+pub fn records(shard: ShardId, found: PartialRecords, spelling: Spelling) -> Vec<ResultRecord> {
     let streams: Vec<(Arc<str>, Labels)> =
         found.streams.into_iter().map(|stream| (stream.tenant.into(), Labels::new(stream.labels))).collect();
     let answer = |record: super::partial::PartialRecord| {
         let (tenant, labels) = streams[record.stream as usize].clone();
-        let super::partial::PartialRecord { offset, timestamp, line, metadata, parsed, .. } = record;
+        let super::partial::PartialRecord { offset, timestamp, line, mut metadata, parsed, .. } = record;
+        for (name, _) in metadata.iter_mut().filter(|(name, _)| spelling == Spelling::Ascii && !name.is_ascii()) {
+            *name = spelling.name_of(name).into_owned();
+        }
         ResultRecord { shard, offset, timestamp, tenant, labels, line, metadata, parsed }
     };
     found.records.into_iter().map(answer).collect()
@@ -362,7 +365,7 @@ fn add_records(
     is_paged: bool,
 ) -> Result<Option<(i64, u64)>, QueryError> {
     let complete = found.complete;
-    let found = records(shard, found);
+    let found = records(shard, found, query.logs.spelling());
     let last = found.last().map(|last| (key(query.direction, last), (last.timestamp, last.offset)));
     held.extend(found);
     held.sort_by_key(|record| key(query.direction, record));

@@ -390,6 +390,25 @@ impl Query {
         }
     }
 
+    /// Returns the log queries that this one reads.
+    pub fn logs_mut(&mut self) -> Vec<&mut LogExpr> {
+        match self {
+            Self::Logs(query) => vec![&mut query.logs],
+            Self::Metric(query) => query.expr.logs_mut(),
+            Self::Overview(OverviewQuery::Fields(query) | OverviewQuery::Values(query)) => vec![&mut query.logs],
+            Self::Overview(OverviewQuery::Trends(query)) => vec![&mut query.logs],
+            Self::Overview(OverviewQuery::FieldCounts(query, _)) => vec![&mut query.logs],
+            Self::Streams(_)
+            | Self::Overview(
+                OverviewQuery::Stats(_)
+                | OverviewQuery::Volume(..)
+                | OverviewQuery::VolumeRange(..)
+                | OverviewQuery::Labels(_)
+                | OverviewQuery::Patterns(_),
+            ) => Vec::new(),
+        }
+    }
+
     /// Plans a range query (`/query_range`).
     pub fn range(text: &str, parameters: RangeParameters) -> Result<Self, QueryError> {
         let RangeParameters { start, end, step, direction, .. } = parameters;

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::vec::IntoIter;
 
-use millpond_base::label::Labels;
+use millpond_base::label::{Labels, Spelling, sent_name};
 use serde::Serialize;
 use serde::ser::{SerializeStruct as _, Serializer};
 
@@ -220,7 +220,7 @@ pub(super) type ResponseLabels<'a> = BTreeMap<Cow<'a, str>, &'a str>;
 fn metadata(record: &ResultRecord) -> ResponseLabels<'_> {
     let mut shown = ResponseLabels::new();
     for (name, value) in &record.metadata {
-        shown.insert(visible_name(&record.labels, name), value);
+        shown.insert(visible_name(&record.labels, name, Spelling::Unicode), value);
     }
     shown.retain(|_, value| !value.is_empty());
     shown
@@ -375,7 +375,7 @@ impl Serialize for RecordWithOffsetJson<'_> {
         fields.serialize_field("tenant", &**tenant)?;
         fields.serialize_field("labels", &PairsJson(labels.iter()))?;
         fields.serialize_field("line", line)?;
-        let metadata = metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let metadata = metadata.iter().map(|(name, value)| (sent_name(name), value.as_str()));
         fields.serialize_field("metadata", &PairsJson(metadata))?;
         fields.end()
     }

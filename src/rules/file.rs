@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use millpond_base::label::is_label_name;
+use millpond_base::label::{field_name, is_label_name};
 use millpond_base::{limits, units};
 use millpond_query::plan;
 use millpond_query::template::AlertTemplate;
@@ -227,7 +227,13 @@ fn rule(node: &Node, regexes: &mut usize) -> Result<RuleSpec> {
     let is_recording = &*title.key == "record";
     let by = |entry| {
         let names = names(entry)?;
-        names.iter().try_for_each(|name| check_label_name(entry, name)).map(|()| Some(names))
+        let is_spelled =
+            |name: &str| !name.is_ascii() && field_name(name) == name && name.len() <= limits::RULE_NAME_BYTES_MAX;
+        names
+            .iter()
+            .filter(|name| !is_spelled(name))
+            .try_for_each(|name| check_label_name(entry, name))
+            .map(|()| Some(names))
     };
     let spec = RuleSpec {
         name: name(title)?,

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use millpond_base::id::ShardId;
 use millpond_base::limits;
 use millpond_query::merge::ResultRecord;
+use millpond_query::pipeline::is_key_of;
 use serde::{Deserialize, Serialize};
 
 use crate::alerts::{Alert, Change, Transition, label_bytes};
@@ -53,8 +54,9 @@ pub struct MatchBatch {
 
 /// Returns the value of a label or field as a stage at the end of the pipeline would see it.
 fn field<'a>(record: &'a ResultRecord, name: &str) -> Option<&'a str> {
-    let in_pairs =
-        |pairs: &'a [(String, String)]| pairs.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
+    let in_pairs = |pairs: &'a [(String, String)]| {
+        pairs.iter().find(|(key, _)| is_key_of(key, name)).map(|(_, value)| value.as_str())
+    };
     in_pairs(&record.parsed).or_else(|| record.labels.get(name)).or_else(|| in_pairs(&record.metadata))
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use millpond_base::label::{Labels, SERVICE_LABEL, label_name};
+use millpond_base::label::{Labels, SERVICE_LABEL, Spelling, field_name};
 use millpond_base::limits;
 use millpond_base::matcher::{LabelMatchOp, Matcher};
 use millpond_base::time::{nanos, to_rfc3339};
@@ -45,9 +45,12 @@ impl RuleQuery {
             LogQlExpr::Logs(_) if spec.is_recording => {
                 Err("a recording rule needs a metric query, such as count_over_time({...}[5m])".to_owned())
             }
-            LogQlExpr::Logs(logs) => {
+            LogQlExpr::Logs(mut logs) => {
                 // A search is not compiled until it is a stage.
                 plan::parse(&logs.to_string()).map_err(|error| error.to_string())?;
+                if spec.by.iter().flatten().any(|name| !name.is_ascii()) {
+                    logs.use_unicode();
+                }
                 Ok(Self::Match { logs, by: spec.by.clone().unwrap_or_else(|| vec![SERVICE_LABEL.to_owned()]) })
             }
             LogQlExpr::Metric(expr) => {
@@ -55,6 +58,14 @@ impl RuleQuery {
                 Query::instant(&spec.query, 0).map_err(|error| error.to_string())?;
                 Ok(Self::Metric(expr))
             }
+        }
+    }
+
+    /// Returns true if nodes that predate the cluster version `RECOVERY` cannot evaluate the rule.
+    pub fn uses_unicode(&self) -> bool {
+        match self {
+            Self::Match { logs, .. } => logs.spelling() == Spelling::Unicode,
+            Self::Metric(expr) => expr.ranges().iter().any(|range| range.logs.spelling() == Spelling::Unicode),
         }
     }
 }
@@ -90,7 +101,7 @@ pub struct Sample {
 impl Sample {
     pub fn new(labels: &Labels, value: f64) -> Self {
         Self {
-            labels: labels.iter().map(|(name, value)| (label_name(name).into_owned(), value.to_owned())).collect(),
+            labels: labels.iter().map(|(name, value)| (field_name(name).into_owned(), value.to_owned())).collect(),
             value,
         }
     }

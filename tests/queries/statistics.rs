@@ -57,7 +57,7 @@ async fn stats_measure_the_ranked_groups_and_say_what_they_leave_out() {
         ("--measure median(ms)", "", "expected count, or distinct"),
         ("--by service --measure p50(ms)", "service_name,p50(ms)|api,25|", "leaves out"),
         ("{service_name=`api`}|decolorize --by user --limit 1", "user,count|ann,3|", "more groups"),
-        ("--by имя", "", "expected ASCII"),
+        ("--by имя", "имя,count|,6|", ""),
         ("--step 1ms", "", "at most 11000 intervals"),
     ] {
         let (found, notes) = stats(&world, arguments).await;
@@ -68,6 +68,22 @@ async fn stats_measure_the_ranked_groups_and_say_what_they_leave_out() {
     }
     let cut = world.get(1, "/api/v1/search/stats?by=route&limit=1&format=csv").await;
     assert_eq!(cut.headers["x-millpond-warning"], "there are more groups than the limit");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stats_read_the_keys_of_a_line_that_is_cut_off_or_has_too_many() {
+    let mut world = TestCluster::prepare_single(1);
+    world.start_all().await;
+    let many = |pair: &dyn Fn(u32) -> String| (0..1_100).map(pair).collect::<String>();
+    let lines = [
+        r#"{"route":"/a","ms":1}"#.to_owned(),
+        r#"{"route":"/a","ms":10,"body":"cut he"#.to_owned(),
+        format!(r#"{{{}"route":"/a","ms":100}}"#, many(&|at| format!(r#""k{at}":1,"#))),
+        format!("{}route=/a ms=1000", many(&|at| format!("k{at}=1 "))),
+        r#"{"route":"/a","ms":5"#.to_owned(),
+    ];
+    world.store(1, API, &lines).await;
+    assert_eq!(stats(&world, "--by route --measure count,sum(ms)").await.0, "route,count,sum(ms)|/a,5,1111|");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,6 +7,7 @@ use millpond_core::cluster::{ClusterCommand, ClusterState, Versioned};
 use millpond_core::id::ClusterVersion;
 use millpond_core::limits;
 use millpond_core::matcher::Matcher;
+use millpond_core::query::QueryError;
 use millpond_core::rules::rule::RuleQuery;
 use millpond_core::rules::stored::{self, OwnedGroup, StoredGroup, is_visible};
 
@@ -89,14 +90,18 @@ impl AlertsHandle {
         let warnings = self.check_receivers(&group, mode)?;
         let (key, spec) = (group.key(), group.spec.clone());
         let kinds = self.compute(move || {
-            let is_match = |rule| matches!(RuleQuery::parse(rule), Ok(RuleQuery::Match { .. }));
-            spec.rules.iter().map(is_match).collect::<Vec<_>>()
+            let queries: Vec<_> = spec.rules.iter().map(RuleQuery::parse).collect();
+            let is_match = queries.iter().map(|query| matches!(query, Ok(RuleQuery::Match { .. })));
+            (is_match.collect::<Vec<_>>(), queries.iter().flatten().any(RuleQuery::uses_unicode))
         });
-        let is_match = kinds.await?;
+        let (is_match, uses_unicode) = kinds.await?;
         let decide = async |cluster: Arc<ClusterState>| {
             let table = self.table(cluster.catalogue()).await?;
             if cluster.version() < ClusterVersion::ALERTS {
                 return Err(GroupError::UpgradeUnfinished);
+            }
+            if uses_unicode && cluster.version() < ClusterVersion::RECOVERY {
+                return Err(GroupError::Invalid(QueryError::UnicodeUnavailable.to_string()));
             }
             let old = cluster.catalogue().get::<StoredGroup>(&key).map_err(RuleFailure::from)?;
             match old.as_ref().map(|old| &old.value.group) {

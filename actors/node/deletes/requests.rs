@@ -12,10 +12,14 @@ use millpond_core::cluster::{
 };
 use millpond_core::deletion::{DeleteRequest, DeleteSelection, DeleteStage, OriginalEnds};
 use millpond_core::id::{ClusterVersion, RaftIndex};
+use millpond_core::label::Spelling;
 use millpond_core::limits;
 use millpond_core::matcher::Matcher;
 use millpond_core::query::QueryError;
+use millpond_core::query::ast::LogQlExpr;
 use millpond_core::query::deletion::Deletion;
+use millpond_core::query::parser::parse;
+use millpond_core::query::search::needs_unicode;
 use millpond_core::recovery::foreign_deletes;
 use millpond_core::time::nanos;
 use tokio::time::{sleep, timeout};
@@ -96,6 +100,7 @@ impl StorageHandle {
     /// Creates a request and returns its ID. Its records are hidden on return.
     pub async fn create_delete(&self, new: NewDelete) -> Result<(String, StoreDelivery), DeleteError> {
         let NewDelete { tenant, requested_by, query, restriction, start, end } = new;
+        let query = self.with_spelling(query).await?;
         let created = self.now();
         let (erase_at, deadline) = self.times_from(created);
         let mut selection = DeleteSelection { query, restriction, ends: Vec::new(), original: None };
@@ -117,6 +122,21 @@ impl StorageHandle {
         request.stage = DeleteStage::Hidden(selection);
         let id = format!("{:016x}", self.context.env.random.next_u64());
         self.add(&id, &request).await.map(|delivery| (id, delivery))
+    }
+
+    /// Adds `| unicode()` to a query whose search needs it. A stored query without that stage keeps the meaning that it had in 0.2.0.
+    async fn with_spelling(&self, query: String) -> Result<String, DeleteError> {
+        let LogQlExpr::Logs(logs) = parse(&query)? else { return Ok(query) };
+        let has_stage = logs.spelling() == Spelling::Unicode;
+        if !has_stage && !needs_unicode(&logs) {
+            return Ok(query);
+        }
+        if self.current_cluster().await?.version() < ClusterVersion::RECOVERY {
+            return Err(QueryError::UnicodeUnavailable.into());
+        }
+        // A line break ends a comment.
+        let gap = if query.contains('#') { '\n' } else { ' ' };
+        Ok(if has_stage { query } else { format!("{query}{gap}| unicode()") })
     }
 
     /// Takes over a store's requests that this cluster has never known, with a new grace period. Repeating it completes an interrupted call.
@@ -150,7 +170,7 @@ impl StorageHandle {
     ) -> Result<StoreDelivery, DeleteError> {
         let held = request.value.selection().filter(|_| request.value.is_held());
         let held = held.ok_or_else(|| DeleteError::NotHeld { id: request.name.clone() })?;
-        let selection = DeleteSelection { query: query.to_owned(), ..held.clone() };
+        let selection = DeleteSelection { query: self.with_spelling(query.to_owned()).await?, ..held.clone() };
         check_query(&request.value, &selection)?;
         self.replace_delete(request, DeleteRequest { stage: DeleteStage::Hidden(selection), ..request.value.clone() })
             .await

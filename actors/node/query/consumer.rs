@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::offsets::{found, nothing_from};
 use super::reader::{ShardQueryResult, ShardReader, run_in_slice};
 use super::time_slices::track_buffer;
-use super::{QueryAdmission, QueryScope};
+use super::{QueryAdmission, QueryScope, choose_spelling};
 
 #[derive(Debug)]
 pub struct ConsumerReader {
@@ -114,11 +114,12 @@ impl ConsumerReader {
         &self,
         bytes: usize,
         shard: ShardId,
-        query: OffsetQuery,
+        mut query: OffsetQuery,
         before: u64,
         encode: impl FnOnce(&PartialRecords) -> T + Send + 'static,
     ) -> Result<(T, ConsumerReadInfo), QueryError> {
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
+        query.logs.iter_mut().try_for_each(|logs| choose_spelling(self.reader.context(), logs, true))?;
         let extent = ReadExtent::Range(OffsetRange { start: query.from.unwrap_or(0), end: before });
         let reader =
             self.new_reader().with_options(ReadOptions { extent, ..ReadOptions::default() }).with_result_bytes(bytes);

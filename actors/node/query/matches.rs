@@ -2,6 +2,7 @@
 
 use futures_util::stream::{self, StreamExt as _};
 use millpond_core::id::ShardId;
+use millpond_core::label::Spelling;
 use millpond_core::limits;
 use millpond_core::query::QueryError;
 use millpond_core::query::merge::{ResultRecord, records};
@@ -9,7 +10,7 @@ use millpond_core::query::plan::OffsetQuery;
 
 use super::offsets::found;
 use super::running::QueryProgress;
-use super::{QueryAdmission, QueryScope, ReadSource, RecordPage};
+use super::{QueryAdmission, QueryScope, ReadSource, RecordPage, choose_spelling};
 
 impl QueryAdmission {
     /// Returns for each shard the offset after its last acknowledged record.
@@ -27,15 +28,16 @@ impl QueryAdmission {
     pub async fn matching_records<T>(
         &self,
         shard: ShardId,
-        query: OffsetQuery,
+        mut query: OffsetQuery,
         scope: &QueryScope,
         read: impl FnOnce(Vec<ResultRecord>, u64) -> T,
     ) -> Result<T, QueryError> {
+        query.logs.iter_mut().try_for_each(|logs| choose_spelling(self.context(), logs, true))?;
         let request = self.readers.offset_request(scope, query);
         let RecordPage(result) = self.read_page(shard, request, ReadSource::Leader, QueryProgress::default()).await?;
         let page = found(result.partial)?;
         let next = page.next;
         result.held.handle().mark_finished();
-        Ok(read(records(shard, page), next))
+        Ok(read(records(shard, page, Spelling::Unicode), next))
     }
 }

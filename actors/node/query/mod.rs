@@ -36,13 +36,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use millpond_api::queries::QueryState;
 use millpond_core::access::{AUDIT_TENANT, TenantLimits};
 use millpond_core::id::{ClusterVersion, ShardId};
+use millpond_core::label::Spelling;
 use millpond_core::limits;
 use millpond_core::query::QueryError;
+use millpond_core::query::ast::LogExpr;
 use millpond_core::query::merge::ResultData;
+use millpond_core::query::overview::OverviewQuery;
 use millpond_core::query::partial::PartialResult;
 use millpond_core::query::plan::{OffsetQuery, Query, ShardOperation, ShardRequest};
 use millpond_core::query::responses::LabelEncoding;
 use millpond_core::query::scheduler::QueryOrigin;
+use millpond_core::query::search::needs_unicode;
 use millpond_core::query::search::page::PageRequest;
 use millpond_core::query::writer::ResponseWriter;
 use millpond_core::retention::HiddenRecordsFilter;
@@ -266,7 +270,7 @@ impl QueryAdmission {
     /// Runs the passes of a query, and then `finish` on a worker thread.
     async fn gather<T: Send + 'static>(
         &self,
-        request: QueryRequest,
+        mut request: QueryRequest,
         mut finish: impl FnOnce(GatheredResults, Instant) -> Result<T, QueryError> + Send + 'static,
     ) -> Result<T, QueryError> {
         let received_at = Instant::now();
@@ -281,6 +285,13 @@ impl QueryAdmission {
                 request.query.requests(None).iter().any(|request| request.want.needs_search_support())
             })
             .await?;
+            let is_native = request.page.is_some()
+                || matches!(request.query, Query::Overview(OverviewQuery::Trends(_) | OverviewQuery::FieldCounts(..)));
+            request
+                .query
+                .logs_mut()
+                .into_iter()
+                .try_for_each(|logs| choose_spelling(self.context(), logs, is_native))?;
             cost.wait_until_runnable().await?;
             request.progress.set_state(QueryState::Running);
             let is_restricted = request.scope.is_restricted();
@@ -413,6 +424,18 @@ impl QueryAdmission {
             "this node has not joined the cluster or not caught up with it; retry, or use another node".to_owned();
         Err(QueryError::Unavailable { shard: ShardId::METADATA, why })
     }
+}
+
+/// Gives a query the Unicode spelling if a search needs it, or if its result `is_native` instead of in Loki's format. During an upgrade,
+/// it keeps the spelling that older nodes know, or fails if it has asked for the other.
+pub(crate) fn choose_spelling(context: &NodeContext, logs: &mut LogExpr, is_native: bool) -> Result<(), QueryError> {
+    if context.state.cluster().version() < ClusterVersion::RECOVERY {
+        return if logs.spelling() == Spelling::Ascii { Ok(()) } else { Err(QueryError::UnicodeUnavailable) };
+    }
+    if is_native || needs_unicode(logs) {
+        logs.use_unicode();
+    }
+    Ok(())
 }
 
 /// Cancels a query in its querier when dropped.

@@ -287,7 +287,7 @@ impl ShardTailer {
         let ShardQueryResult { partial, held } = part;
         let found = found(partial)?;
         self.cursor = self.cursor.max(found.next);
-        let frame = TailFrame { records: records(self.shard, found), held };
+        let frame = TailFrame { records: records(self.shard, found, self.logs.spelling()), held };
         Ok(Some(ShardProgress { shard: self.shard, next: self.cursor, frame }))
     }
 }

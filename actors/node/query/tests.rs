@@ -10,7 +10,7 @@ use millpond_api::replicas::ReplicaPhase;
 use millpond_core::config::Config;
 use millpond_core::consensus::RaftRole;
 use millpond_core::id::{BootId, DataDirId, IdempotencyKey, NodeId, RaftIndex, Term};
-use millpond_core::label::Labels;
+use millpond_core::label::{Labels, Spelling};
 use millpond_core::query::ShardView;
 use millpond_core::query::ast::LogQlExpr;
 use millpond_core::query::merge::{ResultRecord, records};
@@ -359,7 +359,7 @@ async fn records_can_be_read_by_offset_from_the_leader_or_the_local_replica() {
         let page = read(source).await.unwrap();
         let PartialData::Records(found) = page.partial().found.clone() else { panic!("expected records") };
         assert_eq!((found.next, found.complete), (3, true));
-        let found = records(ShardId(0), found);
+        let found = records(ShardId(0), found, Spelling::Ascii);
         assert_eq!(lines(&found), ["b", "c"]);
         let lines = page.into_reply(|_| offsets_ndjson(found)).whole();
         assert_eq!(lines.iter().filter(|byte| **byte == b'\n').count(), 2);

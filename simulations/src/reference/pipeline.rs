@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use millpond_core::label::Spelling;
 use millpond_core::query::ast::{
     CompareOp, DropKeepSelector, FilterOperand, LabelAssignmentValue, LabelExtraction, LabelFilter, LabelFormat,
     LabelMatchOp, LineFilter, LineFilterOp, LogExpr, Matcher, PipelineStage, UnwrapClause, UnwrapConversion,
@@ -109,9 +110,13 @@ impl<'a> PipelineEntry<'a> {
             PipelineStage::Filter(filter) => return passes(filter, &self.line),
             PipelineStage::Labels(filter) => return self.passes(filter),
             PipelineStage::Search(text) => {
-                let parsed = millpond_core::query::search::parse(text).expect("generated searches are valid");
+                let parsed = millpond_core::query::search::parse_as(text, Spelling::Ascii)
+                    .expect("generated searches are valid");
                 return search::matches(&parsed, self.record);
             }
+            // The generated names are all ASCII.
+            PipelineStage::Unicode => {}
+            PipelineStage::ExtractOnly(_) => unreachable!("the stage has no syntax"),
             PipelineStage::Extract => {
                 line_keys(&self.line).into_iter().for_each(|(name, value)| self.extract(&name, value));
             }

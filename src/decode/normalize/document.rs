@@ -38,7 +38,10 @@ static ROLES: KnownNames<MemberRole> = KnownNames::new(&[
     (MemberRole::Time(0), &["@timestamp"]),
     (MemberRole::Time(1), &["ts", "timestamp", "time", "_time", "@t", "datetime", "asctime", "timemillis"]),
     (MemberRole::Time(1), &["timeunixnano", "eventtime", "timecreated", "timegenerated", "__realtime_timestamp"]),
-    (MemberRole::Time(VAGUE_TIME), &["t", "date", "instant", "created", "time_local", "time_iso8601"]),
+    (
+        MemberRole::Time(VAGUE_TIME),
+        &["t", "date", "instant", "created", "time_local", "time_iso8601", "edgestarttimestamp"],
+    ),
     (MemberRole::Text(1), &["line", "log", "text", "short_message"]),
     (MemberRole::Text(2), &["body", "event"]),
 ]);

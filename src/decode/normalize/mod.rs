@@ -29,6 +29,7 @@ pub(crate) use self::document::{DocumentLayout, MemberRole, flatten_into, role};
 pub(crate) use self::kubernetes::stable_tag;
 pub use self::labels::SERVICE_LABELS;
 pub(crate) use self::labels::{SERVICE_NAME, service_of_labels};
+pub use self::level::access::access_fields;
 pub(crate) use self::level::{
     DETECTED_LEVEL, LogSeverity, SEVERITIES, level_of_priority, of_fields as level_of_fields, of_line as level_of_line,
     split_priority, without_colors_at_start,

@@ -2,10 +2,11 @@
 //! `db_name` collide and only one value would be visible.
 //!
 //! The last field keeps the name, and the others get the suffixes `_2`, `_3` and so on. Exact duplicates of name and value are removed.
+//! Names that differ only beyond ASCII get [`NUMBER_MARK`] instead of the `_`, so that only Loki's routes show the number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::label::label_name;
+use millpond_base::label::{NUMBER_MARK, Spelling, label_name};
 use millpond_base::limits::LABEL_NAME_BYTES_MAX;
 use millpond_base::record::SharedText;
 
@@ -49,7 +50,10 @@ pub(super) fn make_distinct(fields: &mut TextPairs) -> bool {
     let mut repeated = BTreeSet::new();
     fields.retain(|field| repeated.insert(field.clone()));
     let mut next_suffix: BTreeMap<String, usize> = BTreeMap::new();
+    let mut spelled = BTreeSet::new();
     for (name, _) in fields.iter_mut().rev() {
+        let spelling = Spelling::Unicode.name_of(name.as_str()).into_owned();
+        let mark = if !spelling.is_ascii() && spelled.insert(spelling) { NUMBER_MARK } else { '_' };
         let suffix = next_suffix.entry(query_name(name.as_str())).and_modify(|suffix| *suffix += 1).or_insert(1);
         if *suffix == 1 {
             continue;
@@ -58,7 +62,7 @@ pub(super) fn make_distinct(fields: &mut TextPairs) -> bool {
         while !taken.insert(query_name(&format!("{stem}_{suffix}"))) {
             *suffix += 1;
         }
-        *name = format!("{stem}_{suffix}").into();
+        *name = format!("{stem}{mark}{suffix}").into();
     }
     true
 }
@@ -90,6 +94,9 @@ mod tests {
             make_distinct(&mut fields);
             let query_name: BTreeSet<String> = fields.iter().map(|(name, _)| label_name(name.as_str()).into_owned()).collect();
             prop_assert_eq!(query_name.len(), names.len());
+            let spelled: BTreeSet<_> = fields.iter().map(|(name, _)| Spelling::Unicode.name_of(name.as_str())).collect();
+            prop_assert_eq!(spelled.len(), names.len());
+            prop_assert!(names.iter().filter(|name| !name.is_ascii()).all(|name| spelled.contains(&Spelling::Unicode.name_of(name))));
         }
     }
 }

@@ -377,7 +377,7 @@ impl LogReader {
 
     fn add_fields(&self, record: &mut RawRecord) {
         if self.layout.is_some() && self.format != InputFormat::Text {
-            record.add_access_fields();
+            record.fields.extend(crate::normalize::access_fields(&record.text));
         }
     }
 

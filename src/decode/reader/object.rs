@@ -35,14 +35,15 @@ pub(super) fn read(
             (JsonObjectMembers::read_exactly(&valid).ok_or_else(|| error_column(&valid))?, &valid)
         }
     };
-    let labels = take_labels(&mut document);
+    let (labels, foreign) = take_labels(&mut document);
     let layout = DocumentLayout::of(&document, time_context);
     let part = layout.text_at.and_then(|at| unwrap_text(&mut document, at));
-    let record = if is_explicit {
+    let mut record = if is_explicit {
         RawRecord::of_explicit(document, layout, source, time_context)
     } else {
         RawRecord::of_layout(document, layout, Some(source))
     };
+    record.fields.extend(foreign);
     Ok((RawRecord { labels, ..record }, part))
 }
 
@@ -53,19 +54,27 @@ fn error_column(bytes: &[u8]) -> usize {
     read.err().map_or(1, |error| error.column().max(1))
 }
 
-/// Removes the `labels` object and returns its members, with names converted to valid label names.
-fn take_labels(document: &mut JsonObjectMembers) -> TextPairs {
-    let mut labels = TextPairs::new();
+/// Removes the `labels` object and returns its members, with names converted to valid label names. Also returns those whose names
+/// then equal an earlier one's because they lose letters, which are kept as fields.
+fn take_labels(document: &mut JsonObjectMembers) -> (TextPairs, TextPairs) {
+    let (mut labels, mut foreign) = (TextPairs::new(), TextPairs::new());
     document.0.retain(|(name, value)| {
         let members = name.as_bytes().eq_ignore_ascii_case(b"labels").then(|| value.members()).flatten();
         let Some(JsonObjectMembers(members)) = members else { return true };
-        labels.extend(members.into_iter().map(|(name, value)| match label_name(name.as_str()) {
-            Cow::Owned(valid) => (valid.into(), value.text),
-            Cow::Borrowed(_) => (name, value.text),
-        }));
+        for (name, JsonText { text, .. }) in members {
+            match label_name(name.as_str()) {
+                Cow::Borrowed(_) => labels.push((name, text)),
+                Cow::Owned(valid)
+                    if !name.as_bytes().is_ascii() && labels.iter().any(|(taken, _)| taken.as_str() == valid) =>
+                {
+                    foreign.push((name, text));
+                }
+                Cow::Owned(valid) => labels.push((valid.into(), text)),
+            }
+        }
         false
     });
-    labels
+    (labels, foreign)
 }
 
 /// Restores the original log line in the member at position `at`: decodes `journalctl`'s byte array, or strips Docker's trailing line

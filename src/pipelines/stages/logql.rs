@@ -1,8 +1,11 @@
 //! Runs LogQL stages and stores their output: filters drop the record, and extracted labels become fields.
 
-use millpond_base::label::Labels;
+use std::cmp::Reverse;
+
+use millpond_base::label::{Labels, Spelling};
 use millpond_base::limits::{LABEL_NAME_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX};
 use millpond_base::record::SharedText;
+use millpond_decode::normalize::access_fields;
 use millpond_query::pipeline::{
     ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, ProcessedRecord, RecordLabels, visible_name,
 };
@@ -33,6 +36,7 @@ impl Stage for LogQlStage {
     }
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
+        let derived = record.derived_fields();
         let read = |processed: &ProcessedRecord<'_>, passes| {
             let (metadata, is_complete) = fields(record, &processed.fields, &mut context.names);
             let error = processed.fields.error();
@@ -49,9 +53,20 @@ impl Stage for LogQlStage {
             (line, metadata, labels(&record.labels, &processed.fields), failure)
         };
         let Some((line, metadata, labels, failure)) = self.0.run(record, read) else { return Verdict::Drop };
+        // Such names may be equal on Loki's routes.
+        record.has_new_names |= metadata.iter().any(|(name, _)| !name.as_bytes().is_ascii());
         (record.record.metadata, record.failure) = (metadata, failure);
+        let is_rewritten = line.is_some();
         if let Some(line) = line {
             record.record.line = line;
+            // They would keep what the new line leaves out.
+            record.record.metadata.retain(|field| self.0.has_parser || !derived.contains(field));
+        }
+        if !derived.is_empty() && !self.0.removes_labels {
+            let mut again = access_fields(&record.record.line);
+            again
+                .retain(|(name, _)| (self.0.has_parser || is_rewritten) && record.field_index(name.as_str()).is_none());
+            record.record.metadata.append(&mut again);
         }
         if let Some(labels) = labels {
             record.relabel(labels.iter());
@@ -87,7 +102,9 @@ fn fields(
 ) -> (Vec<(SharedText, SharedText)>, bool) {
     let all_remain = output.with_origin(LabelOrigin::Metadata).count() == input.record.metadata.len();
     let remains = |(name, _): &&(SharedText, SharedText)| {
-        all_remain || output.origin(&visible_name(&input.labels, name.as_str())) == Some(LabelOrigin::Metadata)
+        all_remain
+            || output.origin(&visible_name(&input.labels, name.as_str(), Spelling::Unicode))
+                == Some(LabelOrigin::Metadata)
     };
     let mut fields = Vec::with_capacity(output.iter().len());
     fields.extend(input.record.metadata.iter().filter(remains).cloned());
@@ -115,6 +132,12 @@ fn fields(
             None => names.push(share(&input.record.line, name)),
         }
         fields.push((names[at].clone(), share(&input.record.line, value)));
+    }
+    // Of fields with the same ASCII name, the last keeps it. That must be one that was sent, or else the first in the line.
+    let mut foreign: Vec<_> = fields.extract_if(remaining.., |(name, _)| !name.as_bytes().is_ascii()).collect();
+    if !foreign.is_empty() {
+        foreign.sort_by_key(|(name, _)| Reverse(output.precedence(name.as_str())));
+        fields.splice(..0, foreign);
     }
     (fields, is_complete)
 }

@@ -117,6 +117,7 @@ impl ConditionalStage {
         let Some(kind) = KINDS.iter().find(|kind| name.as_ref().and_then(Value::as_str) == Some(kind.name)) else {
             return Err(format!("`kind` must be one of {}", KINDS.map(|kind| kind.name).join(", ")));
         };
+        let is_unicode = ["match", "query"].iter().filter_map(|key| table.get(*key)?.as_str()).any(query::uses_unicode);
         let condition = match table.remove("match") {
             Some(Value::String(text)) => {
                 Some(RecordQuery::parse(&text).map_err(|why| format!("invalid `match`: {why}"))?)
@@ -126,6 +127,7 @@ impl ConditionalStage {
             None => None,
         };
         let new_key = NEW_KEYS.into_iter().find(|key| table.contains_key(*key));
+        let new_key = new_key.or(is_unicode.then_some("| unicode()"));
         Ok(Self { kind: kind.name, condition, new_key, stage: (kind.build)(table)? })
     }
 

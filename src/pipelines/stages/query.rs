@@ -1,6 +1,6 @@
 //! Runs a LogQL log query on single records.
 
-use millpond_base::label::Labels;
+use millpond_base::label::{Labels, Spelling};
 use millpond_query::QueryError;
 use millpond_query::ast::{LogQlExpr, PipelineStage};
 use millpond_query::filters::CompiledStreamSelector;
@@ -22,6 +22,24 @@ pub(super) struct RecordQuery {
     parsed_names: Vec<String>,
     /// Whether a filter says what to do with errors.
     handles_errors: bool,
+    /// Whether a stage may extract labels, which the fields of an access log would shadow.
+    pub(super) has_parser: bool,
+    /// Whether a stage is `drop` or `keep`.
+    pub(super) removes_labels: bool,
+}
+
+/// Compiles stages so that the names of the fields that they extract keep their spelling.
+pub(super) fn compile(stages: &[PipelineStage]) -> Result<LogPipeline, QueryError> {
+    LogPipeline::new(&[stages, &[PipelineStage::Unicode]].concat())
+}
+
+/// Returns true if a query, which must be valid, has syntax that nodes before the cluster version `RECOVERY` reject.
+pub(super) fn uses_unicode(text: &str) -> bool {
+    matches!(parse(&with_selector(text)), Ok(LogQlExpr::Logs(logs)) if logs.spelling() == Spelling::Unicode)
+}
+
+fn with_selector(text: &str) -> String {
+    if text.trim_start().starts_with('{') { text.to_owned() } else { format!("{{any=\"stream\"}} {text}") }
 }
 
 /// Whether a record passes the filters of a query.
@@ -53,8 +71,7 @@ impl RecordQuery {
                 r#"expected a selector such as {app="api"}, or a stage such as | json or |= "error""#.to_owned()
             );
         }
-        let query = if has_selector { text.to_owned() } else { format!("{{any=\"stream\"}} {text}") };
-        let LogQlExpr::Logs(logs) = parse(&query).map_err(reason)? else {
+        let LogQlExpr::Logs(logs) = parse(&with_selector(text)).map_err(reason)? else {
             return Err("expected a log query, not a metric query".to_owned());
         };
         if logs.stages.iter().any(|stage| matches!(stage, PipelineStage::Search(_))) {
@@ -64,19 +81,24 @@ impl RecordQuery {
         }
         let selector = has_selector.then(|| CompiledStreamSelector::new(&logs.matchers)).transpose().map_err(reason)?;
         let json = LeadingJson::new(&logs.stages).map_err(reason)?;
-        let rest =
-            LogPipeline::new(&logs.stages[json.as_ref().map_or(0, |json| json.stage_count)..]).map_err(reason)?;
+        let rest = compile(&logs.stages[json.as_ref().map_or(0, |json| json.stage_count)..]).map_err(reason)?;
         let (mut names, stored) = rest.filtered_names();
         let earlier = json.as_ref().map(|json| json.before.filtered_names().0).unwrap_or_default();
         let handles_errors = names.iter().chain(&earlier).any(|name| name == ERROR);
         let parsed_names = names.split_off(if json.is_some() { 0 } else { stored });
+        let removes = |stage: &PipelineStage| matches!(stage, PipelineStage::Drop(_) | PipelineStage::Keep(_));
+        let formats = |stage: &PipelineStage| {
+            matches!(stage, PipelineStage::LineFormat(_) | PipelineStage::LabelFormat(_) | PipelineStage::Decolorize)
+        };
+        let has_parser = !logs.stages.iter().all(|stage| stage.is_filter() || removes(stage) || formats(stage));
+        let removes_labels = logs.stages.iter().any(removes);
         let others: Vec<_> = logs
             .stages
             .into_iter()
             .filter(|stage| !matches!(stage, PipelineStage::Labels(_) | PipelineStage::Filter(_)))
             .collect();
-        let unfiltered = (!parsed_names.is_empty()).then(|| LogPipeline::new(&others)).transpose().map_err(reason)?;
-        Ok(Self { selector, json, rest, unfiltered, parsed_names, handles_errors })
+        let unfiltered = (!parsed_names.is_empty()).then(|| compile(&others)).transpose().map_err(reason)?;
+        Ok(Self { selector, json, rest, unfiltered, parsed_names, handles_errors, has_parser, removes_labels })
     }
 
     pub(super) fn has_selector(&self) -> bool {
@@ -109,10 +131,17 @@ impl RecordQuery {
         let (PipelineRecord { labels, record, .. }, is_split) = (input, self.reads_as_split(input));
         let first = self.json.as_ref().map_or(&self.rest, |json| &json.before);
         first.leading_line_filters().matches(record.line.as_bytes()).then_some(())?;
-        let metadata: Vec<_> = record.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let hidden = if self.has_parser { input.derived_fields() } else { Vec::new() };
+        let metadata: Vec<_> = record
+            .metadata
+            .iter()
+            .filter(|field| !hidden.contains(field))
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect();
         let input =
             PipelineInput { timestamp: record.timestamp, line: record.line.as_str(), labels, metadata: &metadata };
-        let (mut output, is_unparsed) = (ProcessedRecord::new(&input), is_split && !has_members(&input));
+        let (mut output, is_unparsed) =
+            (ProcessedRecord::new(&input, Spelling::Unicode), is_split && !has_members(&input));
         if let Some(json) = &self.json {
             json.before.process(input.timestamp, &mut output).then_some(())?;
             self.rest.leading_line_filters().matches(output.line.as_bytes()).then_some(())?;

@@ -1,11 +1,14 @@
 //! Runs `| json` on a record that its sender has already split into a message and fields.
 
+use millpond_base::label::sent_name;
 use millpond_base::level::LEVEL_FIELD;
 use millpond_base::limits::JSON_DEPTH_MAX;
 use millpond_query::QueryError;
 use millpond_query::ast::PipelineStage;
 use millpond_query::pipeline::{LabelOrigin, LogPipeline, PipelineInput, ProcessedRecord, RecordLabels};
 use serde_json::{Map, Value};
+
+use super::query::compile;
 
 /// The record does not say which member its line was, so the line stands for each of these.
 const MESSAGE_KEYS: [&str; 3] = ["message", "msg", "log"];
@@ -32,19 +35,14 @@ pub(super) fn has_members(input: &PipelineInput<'_>) -> bool {
 impl LeadingJson {
     /// Returns `None` unless `| json` is the first stage that is not a filter or `decolorize`.
     pub(super) fn new(stages: &[PipelineStage]) -> Result<Option<Self>, QueryError> {
-        let at = stages
-            .iter()
-            .take_while(|stage| {
-                matches!(stage, PipelineStage::Filter(_) | PipelineStage::Labels(_) | PipelineStage::Decolorize)
-            })
-            .count();
+        let at = stages.iter().take_while(|stage| stage.is_filter() || **stage == PipelineStage::Decolorize).count();
         let Some(PipelineStage::Json(paths)) = stages.get(at) else { return Ok(None) };
         let templates = stages
             .iter()
             .filter_map(|stage| if let PipelineStage::LineFormat(text) = stage { Some(text.as_str()) } else { None });
         Ok(Some(Self {
-            before: LogPipeline::new(&stages[..at])?,
-            parser: LogPipeline::new(&stages[at..=at])?,
+            before: compile(&stages[..at])?,
+            parser: compile(&stages[at..=at])?,
             has_paths: !paths.is_empty(),
             stage_count: at + 1,
             formatted: templates.clone().next().map(|_| templates.flat_map(labels_of).collect()),
@@ -106,6 +104,7 @@ fn document(input: &PipelineInput<'_>, message_keys: &[&str]) -> Value {
     let mut document = Map::new();
     let messages = message_keys.iter().map(|key| (*key, input.line));
     for (name, text) in input.metadata.iter().copied().chain(input.labels.iter()).chain(messages) {
+        let name = sent_name(name);
         let value: Value = text
             .starts_with(['[', '{'])
             .then(|| serde_json::from_str(text).ok())

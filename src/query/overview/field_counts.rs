@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::label::label_name;
+use millpond_base::label::field_name;
 use millpond_base::limits::{
     COUNTED_NAMES_MAX, COUNTED_VALUE_BYTES_MAX, COUNTED_VALUES_KEPT, COUNTED_VALUES_PER_RESULT, PARTIAL_BYTES,
     SEARCH_NAMES_MAX,
@@ -48,10 +48,10 @@ impl FieldCountsQuery {
     }
 }
 
-/// Parses a comma-separated list of names into label names.
+/// Parses a comma-separated list of names into field names.
 pub fn parse_names(parameter: &str, text: &str) -> Result<Vec<String>, QueryError> {
     let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
-    let names: Vec<String> = names.map(|name| label_name(name).into_owned()).collect();
+    let names: Vec<String> = names.map(|name| field_name(name).into_owned()).collect();
     if names.len() > SEARCH_NAMES_MAX {
         let found = format!("{} names", names.len());
         return Err(QueryError::parameter(parameter, found, &format!("at most {SEARCH_NAMES_MAX} names")));

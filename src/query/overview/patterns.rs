@@ -1,25 +1,27 @@
 //! Log pattern mining. Finds line patterns in the syntax of the `|>` filter and counts them per time step.
 //!
-//! A line is split into words at whitespace, quotes, brackets, `=` `,` `;` `|`, and at a `:` next to one of these. A word that contains a
-//! digit is a variable. Lines that differ only in variables have the same key, so counting a line takes one lookup and shard results merge
+//! A line is split into words at whitespace, quotes, brackets, `=` `,` `;` `|`, and at a `:` next to one of these. Full-width
+//! punctuation and a change of script end a word too. A word that contains a digit is a variable.
+//! Lines that differ only in variables have the same key, so counting a line takes one lookup and shard results merge
 //! by key. A variable that had only one value is shown as that value.
 //!
 //! When there are too many patterns, and before they are returned, patterns that differ in only a few fixed words (such as user names) are
 //! merged, most frequent first. If that is not enough, the rarest are dropped.
 //!
-//! Every line matches the pattern it is counted under. A variable contains no separator and the text after it starts with one, so the first
-//! occurrence of that text is the right one. Lines with different log levels never share a pattern.
+//! Every line matches the pattern it is counted under. The text after a variable starts with a separator or in another script, so the
+//! first occurrence of that text is the right one. Lines with different log levels never share a pattern.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::Range;
 
+use millpond_base::label::Spelling;
 use millpond_base::limits::{PATTERNS_HELD_MAX, PATTERNS_PER_RESULT};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::word_pattern::{ANY, REST, VARYING, WordKind, WordSpan, kind, split_words};
+use super::word_pattern::{ANY, REST, VARYING, WordKind, WordSpan, kind, split_words, weight};
 use crate::ast::Matcher;
 use crate::plan::EvalPoints;
 
@@ -225,10 +227,11 @@ impl PatternCluster {
     /// Returns true if `other` is similar enough to merge: at least one fixed word is shared, and few differ.
     fn is_similar<'a>(&self, other: impl Iterator<Item = Option<&'a str>>) -> bool {
         let (mut is_shared, mut differ) = (false, 0);
+        let all: usize = self.words.iter().map(|word| word.fixed().map_or(1, weight)).sum();
         for (word, other) in self.words.iter().map(PatternWord::fixed).zip(other) {
             is_shared |= word.is_some() && word == other;
-            differ += usize::from(word.is_some() && word != other);
-            if differ * 10 > self.words.len() * (10 - SIMILAR_WORDS_IN_TEN) {
+            differ += word.filter(|_| word != other).map_or(0, |word| weight(word).max(other.map_or(1, weight)));
+            if differ * 10 > all * (10 - SIMILAR_WORDS_IN_TEN) {
                 return false;
             }
         }
@@ -276,6 +279,7 @@ impl PatternCluster {
 #[derive(Debug)]
 pub struct PatternMiner {
     buckets: EvalPoints,
+    pub spelling: Spelling,
     clusters: BTreeMap<u128, PatternCluster>,
     /// The keys of the patterns that survived the last pruning, most frequent first, grouped by the hash of their log level and separators.
     /// A line similar to one of them is counted under it directly.
@@ -294,7 +298,7 @@ struct MinerBuffers {
 impl PatternMiner {
     pub fn new(buckets: EvalPoints) -> Self {
         let (clusters, frequent_by_shape) = (BTreeMap::new(), BTreeMap::new());
-        Self { buckets, clusters, frequent_by_shape, bytes: 0, buffers: Box::default() }
+        Self { buckets, spelling: Spelling::Unicode, clusters, frequent_by_shape, bytes: 0, buffers: Box::default() }
     }
 
     pub fn buckets(&self) -> EvalPoints {
@@ -325,7 +329,7 @@ impl PatternMiner {
         same: impl Fn(Range<usize>) -> Result<Option<Cow<'a, str>>, E>,
     ) -> Result<(), E> {
         let mut spans = std::mem::take(&mut self.buffers.spans);
-        split_words(line, &mut spans);
+        split_words(line, self.spelling, &mut spans);
         let counted = if spans.is_empty() { Ok(()) } else { self.count_words(level, line, &spans, samples, same) };
         self.buffers.spans = spans;
         counted
@@ -363,7 +367,9 @@ impl PatternMiner {
             Ok(match span.kind {
                 WordKind::Fixed => PatternWord::Fixed(line[span.start..span.end].to_owned()),
                 WordKind::Short => match same(span.start..span.end)? {
-                    Some(value) if kind(value.as_bytes()) == WordKind::Short => PatternWord::Held(value.into_owned()),
+                    Some(value) if kind(&value, self.spelling) == WordKind::Short => {
+                        PatternWord::Held(value.into_owned())
+                    }
                     Some(_) | None => PatternWord::Varying,
                 },
                 WordKind::Hidden | WordKind::Rest => PatternWord::placeholder(span.kind),
@@ -457,7 +463,15 @@ impl PatternMiner {
     /// Returns the most frequent patterns, in the syntax of `|>`.
     pub fn patterns(mut self) -> Vec<LogPattern> {
         self.clusters.values_mut().flat_map(|cluster| &mut cluster.words).for_each(PatternWord::use_logql_syntax);
-        self.take_merged().into_iter().take(PATTERNS_PER_RESULT).map(PatternCluster::into_pattern).collect()
+        let mut patterns: Vec<_> =
+            self.take_merged().into_iter().take(PATTERNS_PER_RESULT).map(PatternCluster::into_pattern).collect();
+        // Words in different scripts need no separator, but two captures do.
+        for LogPattern { text, .. } in &mut patterns {
+            while let Some(at) = text.find(&ANY.repeat(2)) {
+                text.drain(at..at + ANY.len());
+            }
+        }
+        patterns
     }
 
     /// Returns all patterns that are held, as word patterns. None of them covers another, so a line rarely fits two.
@@ -512,7 +526,7 @@ mod tests {
         ];
         let patterns: Vec<LogPattern> = mined(&lines).word_patterns().collect();
         for LogPattern { text, samples, .. } in &patterns {
-            let pattern = WordPattern::new(text);
+            let pattern = WordPattern::new(text, Spelling::Unicode);
             assert_eq!(lines.iter().filter(|line| pattern.fits(line)).count() as u64, samples[0].1, "{text}");
         }
         assert!(patterns.iter().any(|pattern| pattern.text.starts_with("user=<_> route=<_>")), "{patterns:?}");

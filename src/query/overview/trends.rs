@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::patterns::{LogPattern, PartialPattern, PatternMiner, PatternsQuery};
 use super::{OverviewQuery, time_buckets};
-use crate::ast::LogExpr;
+use crate::ast::{LogExpr, PipelineStage};
 use crate::error::QueryError;
 use crate::plan::{EvalPoints, Query};
 
@@ -36,7 +36,14 @@ pub struct TrendsQuery {
 impl From<&PatternsQuery> for TrendsQuery {
     fn from(query: &PatternsQuery) -> Self {
         let PatternsQuery { matchers, start, end, buckets } = query.clone();
-        Self { logs: LogExpr { matchers, stages: Vec::new() }, start, current: start, end, buckets, by_service: false }
+        Self {
+            logs: LogExpr { matchers, stages: vec![PipelineStage::Unicode] },
+            start,
+            current: start,
+            end,
+            buckets,
+            by_service: false,
+        }
     }
 }
 

@@ -1,6 +1,8 @@
 //! Splits lines into words for pattern mining, and tests whether a line fits a mined pattern word by word.
 
+use millpond_base::label::Spelling;
 use millpond_base::limits::{PATTERN_LINE_BYTES_MAX, PATTERN_WORDS_MAX};
+use millpond_base::words::{Script, script};
 
 /// The placeholder for any one word.
 pub(super) const ANY: &str = "<_>";
@@ -12,6 +14,12 @@ pub(super) const REST: &str = "<*>";
 const ID_DIGITS: usize = 8;
 /// Words with more bytes than this are always shown as `<_>` in a pattern.
 const SHOWN_WORD_BYTES_MAX: usize = 64;
+/// The same for a script without spaces, in which a whole clause counts as a word.
+const SHOWN_CLAUSE_BYTES_MAX: usize = 256;
+/// The first bytes of the characters that can end a word beyond ASCII. Those of two bytes, such as `µ` and `°`, are left inside words,
+/// so that lines with them are mined by template.
+pub(crate) const WIDE_LEAD_BYTES: [u8; 16] =
+    [0xe0, 0xe1, 0xe2, 0xe3, 0xe4, 0xe5, 0xe6, 0xe7, 0xe8, 0xe9, 0xea, 0xeb, 0xec, 0xed, 0xef, 0xf0];
 
 /// The byte range and kind of a word in a line.
 #[derive(Clone, Copy, Debug)]
@@ -52,10 +60,29 @@ pub(super) fn is_separator_at(line: &[u8], at: usize) -> bool {
     is_separator_byte(line[at]) || (line[at] == b':' && (beside(at.checked_sub(1)) || beside(at.checked_add(1))))
 }
 
-pub(super) fn kind(word: &[u8]) -> WordKind {
+/// Returns the script of the character that starts at `at`, or `None` if it separates words, and its length.
+fn script_at(line: &str, at: usize) -> (Option<Script>, usize) {
+    let is_wide = |one: Option<char>| one.is_some_and(|one| one >= '\u{800}' && script(one) != Some(Script::Spaced));
+    match line[at..].chars().next() {
+        Some(':') if is_wide(line[..at].chars().next_back()) || is_wide(line[at + 1..].chars().next()) => (None, 1),
+        Some(wide @ '\u{800}'..) => (script(wide), wide.len_utf8()),
+        other => {
+            (Some(Script::Spaced).filter(|_| !is_separator_at(line.as_bytes(), at)), other.map_or(1, char::len_utf8))
+        }
+    }
+}
+
+/// Returns the number of words that a fixed word stands for. In a script without spaces, a word has about two characters.
+pub(super) fn weight(word: &str) -> usize {
+    if word.is_ascii() || script_at(word, 0).0 != Some(Script::Unspaced) { 1 } else { word.chars().count().div_ceil(2) }
+}
+
+pub(super) fn kind(word: &str, spelling: Spelling) -> WordKind {
+    let is_clause = || spelling == Spelling::Unicode && word.len() <= SHOWN_CLAUSE_BYTES_MAX && weight(word) > 1;
+    let word = word.as_bytes();
     let digits = word.iter().filter(|byte| byte.is_ascii_digit()).count();
     // `<name>` is pattern syntax, so a word that contains `<` cannot be a literal.
-    if digits >= ID_DIGITS || word.contains(&b'<') || word.len() > SHOWN_WORD_BYTES_MAX {
+    if digits >= ID_DIGITS || word.contains(&b'<') || word.len() > SHOWN_WORD_BYTES_MAX && !is_clause() {
         WordKind::Hidden
     } else if digits > 0 {
         WordKind::Short
@@ -65,8 +92,18 @@ pub(super) fn kind(word: &[u8]) -> WordKind {
 }
 
 /// Returns the length of the word that starts at `from`.
-fn length(line: &[u8], from: usize) -> usize {
+fn length(line: &str, from: usize, spelling: Spelling) -> usize {
     let mut at = from;
+    if spelling == Spelling::Unicode {
+        let own = (from < line.len()).then(|| script_at(line, from).0).flatten();
+        while let Some((_, bytes)) =
+            (at < line.len()).then(|| script_at(line, at)).filter(|(of, _)| own.is_some() && *of == own)
+        {
+            at += bytes;
+        }
+        return at - from;
+    }
+    let line = line.as_bytes();
     loop {
         at += line[at..].iter().take_while(|byte| !is_separator_byte(**byte) && **byte != b':').count();
         if at == line.len() || is_separator_at(line, at) {
@@ -76,21 +113,30 @@ fn length(line: &[u8], from: usize) -> usize {
     }
 }
 
+/// Both spellings split ASCII text alike.
+fn fastest(line: &str, spelling: Spelling) -> Spelling {
+    if line.is_ascii() { Spelling::Ascii } else { spelling }
+}
+
 /// Splits a line into words. Text beyond `PATTERN_WORDS_MAX` words or `PATTERN_LINE_BYTES_MAX` bytes becomes one final word.
-pub(super) fn split_words(line: &str, words: &mut Vec<WordSpan>) {
+pub(super) fn split_words(line: &str, spelling: Spelling, words: &mut Vec<WordSpan>) {
     words.clear();
-    let bytes = line.as_bytes();
+    let (bytes, spelling) = (line.as_bytes(), fastest(line, spelling));
     let mut at = 0;
     while at < bytes.len() {
         if is_separator_at(bytes, at) {
             at += 1;
             continue;
         }
-        let length = length(bytes, at);
+        let length = length(line, at, spelling);
+        if length == 0 {
+            at += script_at(line, at).1;
+            continue;
+        }
         if words.len() + 1 >= PATTERN_WORDS_MAX || at + length > PATTERN_LINE_BYTES_MAX {
             return words.push(WordSpan { start: at, end: bytes.len(), kind: WordKind::Rest });
         }
-        words.push(WordSpan { start: at, end: at + length, kind: kind(&bytes[at..at + length]) });
+        words.push(WordSpan { start: at, end: at + length, kind: kind(&line[at..at + length], spelling) });
         at += length;
     }
 }
@@ -101,10 +147,11 @@ pub struct WordPattern {
     /// The text before each placeholder, and that placeholder.
     pieces: Vec<(String, &'static str)>,
     end: String,
+    spelling: Spelling,
 }
 
 impl WordPattern {
-    pub fn new(text: &str) -> Self {
+    pub fn new(text: &str, spelling: Spelling) -> Self {
         let (mut pieces, mut start) = (Vec::new(), 0);
         for (at, _) in text.match_indices('<') {
             if let Some(placeholder) = [ANY, VARYING, REST].into_iter().find(|one| text[at..].starts_with(one)) {
@@ -112,7 +159,7 @@ impl WordPattern {
                 start = at + placeholder.len();
             }
         }
-        Self { pieces, end: text[start..].to_owned() }
+        Self { pieces, end: text[start..].to_owned(), spelling }
     }
 
     /// Returns the longest text that every fitting line contains.
@@ -122,19 +169,19 @@ impl WordPattern {
 
     /// Returns true if the whole line fits.
     pub fn fits(&self, line: &str) -> bool {
-        let (line, mut at) = (line.as_bytes(), 0);
+        let (spelling, mut at) = (fastest(line, self.spelling), 0);
         for (text, placeholder) in &self.pieces {
-            if !line[at..].starts_with(text.as_bytes()) {
+            if !line[at..].starts_with(text) {
                 return false;
             }
             at += text.len();
-            let word = &line[at..if *placeholder == REST { line.len() } else { at + length(line, at) }];
-            if word.is_empty() || *placeholder == VARYING && kind(word) == WordKind::Fixed {
+            let word = &line[at..if *placeholder == REST { line.len() } else { at + length(line, at, spelling) }];
+            if word.is_empty() || *placeholder == VARYING && kind(word, spelling) == WordKind::Fixed {
                 return false;
             }
             at += word.len();
         }
-        line[at..] == *self.end.as_bytes()
+        line[at..] == self.end
     }
 }
 
@@ -144,12 +191,22 @@ mod tests {
 
     #[test]
     fn a_placeholder_stands_for_one_word_of_its_kind() {
-        let pattern = WordPattern::new("user <_> from [<#>]: <*>");
+        let pattern = WordPattern::new("user <_> from [<#>]: <*>", Spelling::Unicode);
         assert!(pattern.fits("user ann from [10.0.0.1:80]: a b"));
         for other in
             ["user ann lee from [1]: a", "user ann from [web]: a", "user ann from [1]: ", "a user ann from [1]: a"]
         {
             assert!(!pattern.fits(other), "{other}");
         }
+    }
+
+    #[test]
+    fn a_stored_pattern_keeps_its_words_without_the_unicode_spelling() {
+        let fits = |pattern, spelling| WordPattern::new(pattern, spelling).fits("订单42失败，重试");
+        assert_eq!([Spelling::Ascii, Spelling::Unicode].map(|spelling| fits("<#>", spelling)), [true, false]);
+        assert_eq!(
+            [Spelling::Ascii, Spelling::Unicode].map(|spelling| fits("订单<#>失败，<_>", spelling)),
+            [false, true]
+        );
     }
 }

@@ -58,6 +58,9 @@ impl LogQlParser {
                     return Ok(matchers);
                 }
             }
+            if matches!(self.peek(), LogQlToken::Name(name) if !name.is_ascii()) {
+                return self.expected("a label name in ASCII (filter a field after the selector, with | name=\"x\")");
+            }
             let name = self.name("a label name")?;
             matchers.push(self.matcher(name)?);
         }
@@ -87,6 +90,10 @@ impl LogQlParser {
 
     /// Parses the remaining stages into `stages`. Returns the trailing `unwrap` clause, if any.
     pub(super) fn pipeline(&mut self, stages: &mut Vec<PipelineStage>) -> Result<Option<UnwrapClause>, QueryError> {
+        if self.has_unicode_name && stages.is_empty() {
+            self.stages.push(self.position());
+            stages.push(PipelineStage::Unicode);
+        }
         loop {
             let position = self.position();
             if let Some(filter) = self.line_filter()? {
@@ -102,7 +109,11 @@ impl LogQlParser {
                     let expected = "search before any parser or formatter".to_owned();
                     return Err(position.error(ParseErrorKind::Expected { expected, found: "it after one".to_owned() }));
                 }
-                stages.push(stage);
+                if stage == PipelineStage::Unicode && stages.contains(&stage) {
+                    self.stages.pop();
+                } else {
+                    stages.push(stage);
+                }
             } else {
                 return Ok(None);
             }
@@ -167,9 +178,10 @@ impl LogQlParser {
             "drop" => self.comma_separated(Self::label_selection).map(PipelineStage::Drop),
             "keep" => self.comma_separated(Self::label_selection).map(PipelineStage::Keep),
             "decolorize" => Ok(PipelineStage::Decolorize),
-            // Loki has neither stage, so a label filter with one of these names keeps its meaning.
+            // Loki has none of these stages, so a label filter with one of these names keeps its meaning.
             "search" if matches!(self.peek(), LogQlToken::Text(_)) => self.string().map(PipelineStage::Search),
             "extract" if self.take_symbol("(") => self.symbol(")").map(|()| PipelineStage::Extract),
+            "unicode" if self.take_symbol("(") => self.symbol(")").map(|()| PipelineStage::Unicode),
             _ => {
                 self.at = at;
                 self.label_filter().map(PipelineStage::Labels)

@@ -300,7 +300,7 @@ impl LogQlParser {
             return Ok(ranged);
         }
         ranged.window = Some(self.window()?);
-        if ranged.logs.stages.is_empty() && ranged.unwrap.is_none() {
+        if ranged.logs.stages.len() == usize::from(self.has_unicode_name) && ranged.unwrap.is_none() {
             ranged.unwrap = self.pipeline(&mut ranged.logs.stages)?;
         }
         Ok(ranged)

@@ -46,6 +46,8 @@ struct LogQlParser {
     regexes: usize,
     /// The position of each stage and `unwrap`, in source order.
     stages: Vec<TextPosition>,
+    /// Whether a name is not ASCII, which implies `| unicode()` in every pipeline.
+    has_unicode_name: bool,
 }
 
 /// Parses a query.
@@ -96,7 +98,10 @@ impl LogQlParser {
             let cause = ParseErrorKind::TooLong { bytes: text.len(), max: limits.bytes };
             return Err(TextPosition { line: 1, column: 1 }.error(cause));
         }
-        Ok(Self { limits, tokens: tokens(text), at: 0, nodes: 0, open: 0, regexes: 0, stages: Vec::new() })
+        let tokens = tokens(text);
+        let has_unicode_name =
+            tokens.iter().any(|(token, _)| matches!(token, LogQlToken::Name(name) if !name.is_ascii()));
+        Ok(Self { limits, tokens, at: 0, nodes: 0, open: 0, regexes: 0, stages: Vec::new(), has_unicode_name })
     }
 
     fn peek(&self) -> &LogQlToken {

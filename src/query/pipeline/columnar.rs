@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 
+use millpond_base::label::Spelling;
 use millpond_base::limits::SCAN_GROUP_VALUES_MAX;
 use millpond_base::mutant;
 use millpond_block::records::RecordReader;
@@ -124,7 +125,14 @@ impl ColumnarPlan {
         selection: &RowSelection,
     ) -> Result<LabelColumns<'a>, BlockError> {
         let rows = selection.to_vec();
-        let mut columns = LabelColumns { records, rows, deferred: Vec::new(), errors: Vec::new(), parsed: None };
+        let mut columns = LabelColumns {
+            records,
+            rows,
+            deferred: Vec::new(),
+            errors: Vec::new(),
+            parsed: None,
+            spelling: pipeline.spelling,
+        };
         let has_stored_error = records.streams().iter().any(|stream| stream.labels.get(ERROR).is_some())
             || records.has_field(&|name| is_key_of(name, ERROR))?;
         if !self.has_stored_filters || has_stored_error {
@@ -165,6 +173,9 @@ impl LogPipeline {
         if let Some(CompiledStage::Extract) = self.steps.first() {
             return Some(StructuredParser::Keys);
         }
+        if let Some(CompiledStage::ExtractOnly(_)) = self.steps.first() {
+            return Some(StructuredParser::NamedKeys);
+        }
         if let Some(CompiledStage::Json(parser)) = self.steps.first() {
             return Some(StructuredParser::Json(parser));
         }
@@ -189,6 +200,7 @@ pub struct LabelColumns<'a> {
     /// The error of each row of the block. Empty if no row has one.
     errors: Vec<Option<PipelineErrorKind>>,
     parsed: Option<ParsedLabels<'a>>,
+    pub(super) spelling: Spelling,
 }
 
 impl LabelColumns<'_> {

@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::json::flatten;
+use super::fields::is_key_of;
+use super::json::{flatten, flatten_wanted};
 use super::logfmt::LogfmtParser;
 use super::{LabelSink, LineParseError, LineParser, PipelineErrorKind};
 
@@ -21,6 +22,19 @@ impl LineParser for KeyParser {
     fn parse<'l>(&'l self, line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
         let parsed = if is_json(line.as_bytes()) { flatten(line, found) } else { LOGFMT.parse(line, found) };
         parsed.or_else(|error| if error.failure == PipelineErrorKind::Limit { Err(error) } else { Ok(()) })
+    }
+}
+
+/// Finds some keys, whatever else their line has or lacks.
+pub(super) struct NamedKeyParser(pub(super) Vec<String>);
+
+impl LineParser for NamedKeyParser {
+    fn parse<'l>(&'l self, line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
+        let is_wanted = |key: &str| self.0.iter().any(|name| is_key_of(key, name));
+        if is_json(line.as_bytes()) {
+            return flatten_wanted(line, &is_wanted, found);
+        }
+        LOGFMT.parse(line, &mut |key, value| if is_wanted(&key) { found(key, value) } else { Ok(()) })
     }
 }
 

@@ -1,12 +1,17 @@
 //! The labels of a record inside a pipeline: stream labels, structured metadata, and labels set by stages. Names are unique. On a collision
 //! the stream label keeps its name, and the metadata or parsed label gets the suffix `_extracted`.
+//!
+//! With [`Spelling::Unicode`], a label can also be read by its ASCII name, so that a query written for that name keeps working.
 
 use std::borrow::Cow;
 use std::fmt;
 
-use millpond_base::label::{Labels, label_name};
+use millpond_base::label::{Labels, Spelling, field_name, label_name};
 use millpond_base::limits::{ERROR_DETAILS_BYTES_MAX, FIELD_BYTES_PER_RECORD_MAX, FIELDS_PER_RECORD_MAX};
 use millpond_base::mutant;
+
+use crate::ast::LabelGrouping;
+use crate::series::key_of;
 
 /// The label that holds the kind of a pipeline error.
 pub const ERROR: &str = "__error__";
@@ -16,7 +21,7 @@ pub const ERROR_DETAILS: &str = "__error_details__";
 const EXTRACTED: &str = "_extracted";
 
 /// Strips the `_extracted` suffix. Returns `None` if there is none.
-pub(super) fn unextracted(name: &str) -> Option<&str> {
+pub(crate) fn unextracted(name: &str) -> Option<&str> {
     name.strip_suffix(EXTRACTED)
 }
 
@@ -33,11 +38,12 @@ pub fn matches_any_name(names: &[String], name: &str) -> bool {
         .any(|wanted| is_key_of(name, wanted) || unextracted(wanted).is_some_and(|wanted| is_key_of(name, wanted)))
 }
 
-/// Returns true if [`label_name`] converts `key` to `name`.
-pub(super) fn is_key_of(key: &str, name: &str) -> bool {
+/// Returns true if `name` is one of the spellings of a stored field or a key.
+pub fn is_key_of(key: &str, name: &str) -> bool {
     // The conversion keeps a final letter, which rules out most keys at once.
     let last = key.bytes().next_back().filter(u8::is_ascii_alphabetic);
-    last.is_none_or(|last| name.as_bytes().last() == Some(&last)) && label_name(key) == name
+    last.is_none_or(|last| name.as_bytes().last() == Some(&last))
+        && (label_name(key) == name || !key.is_ascii() && Spelling::Unicode.name_of(key) == name)
 }
 
 /// Where a label comes from.
@@ -117,11 +123,14 @@ pub struct RecordLabels<'a> {
     stream_changed: bool,
     /// Label names that parsers must not set again, because a stage has already set or removed them.
     used_names: Vec<Cow<'a, str>>,
+    spelling: Spelling,
+    /// The ASCII name and the name of each field or key that has two, in the order of their precedence.
+    aliases: Vec<(String, String)>,
 }
 
 impl<'a> RecordLabels<'a> {
     /// Creates the labels of a stored record.
-    pub fn new(labels: &'a Labels, metadata: &'a [(&'a str, &'a str)]) -> Self {
+    pub fn new(labels: &'a Labels, metadata: &'a [(&'a str, &'a str)], spelling: Spelling) -> Self {
         let field = |(name, value)| RecordLabel {
             name: Cow::Borrowed(name),
             value: Cow::Borrowed(value),
@@ -134,10 +143,15 @@ impl<'a> RecordLabels<'a> {
             parsed_bytes: 0,
             stream_changed: false,
             used_names: Vec::new(),
+            spelling,
+            aliases: Vec::new(),
         };
         fields.fields.extend(labels.iter().map(field));
-        for (name, value) in metadata {
-            let name = visible_name(labels, name);
+        for (stored, value) in metadata {
+            let name = visible_name(labels, stored, spelling);
+            if !name.is_ascii() {
+                fields.aliases.push((visible_name(labels, stored, Spelling::Ascii).into(), name.to_string()));
+            }
             fields.put(RecordLabel { name, value: Cow::Borrowed(*value), origin: LabelOrigin::Metadata });
         }
         fields
@@ -147,12 +161,20 @@ impl<'a> RecordLabels<'a> {
         self.fields.binary_search_by(|field| (*field.name).cmp(name))
     }
 
+    /// Like [`Self::find`], and also by the ASCII name.
+    #[inline]
+    fn resolve(&self, name: &str) -> Option<usize> {
+        let aliased =
+            || self.aliases.iter().filter(|(ascii, _)| ascii == name).find_map(|(_, own)| self.find(own).ok());
+        self.find(name).ok().or_else(aliased)
+    }
+
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.find(name).ok().map(|at| &*self.fields[at].value)
+        self.resolve(name).map(|at| &*self.fields[at].value)
     }
 
     pub fn origin(&self, name: &str) -> Option<LabelOrigin> {
-        self.find(name).ok().map(|at| self.fields[at].origin)
+        self.resolve(name).map(|at| self.fields[at].origin)
     }
 
     /// Iterates over names, values and origins, sorted by name.
@@ -160,11 +182,28 @@ impl<'a> RecordLabels<'a> {
         self.fields.iter().map(|field| (&*field.name, &*field.value, field.origin))
     }
 
+    /// Returns the position of a name beyond ASCII among those that compete for ASCII names.
+    pub fn precedence(&self, name: &str) -> Option<usize> {
+        self.aliases.iter().position(|(_, own)| own == name)
+    }
+
+    /// Returns the key of the series that a grouping puts the record in.
+    pub(crate) fn group_key(&self, grouping: Option<&LabelGrouping>) -> Vec<u8> {
+        if let (Some(LabelGrouping::By(names)), [_, ..]) = (grouping, &self.aliases[..]) {
+            return key_of(Labels::new(names.iter().filter_map(|name| Some((name.as_str(), self.get(name)?)))).iter());
+        }
+        let kept = self.iter().filter(|(name, ..)| grouping.is_none_or(|grouping| grouping.keeps(name)));
+        key_of(kept.map(|(name, value, _)| (name, value)))
+    }
+
     /// Sets a label, replacing any existing one. Later parsers will not overwrite it.
     pub fn set(&mut self, name: impl Into<Cow<'a, str>>, value: impl Into<Cow<'a, str>>, origin: LabelOrigin) {
         let field = RecordLabel { name: name.into(), value: value.into(), origin };
         if origin != LabelOrigin::Parsed {
             self.used_names.push(field.name.clone());
+        }
+        if !self.aliases.is_empty() {
+            self.retain(false, |_, ascii, _| ascii != Some(&field.name));
         }
         self.put(field);
     }
@@ -182,7 +221,7 @@ impl<'a> RecordLabels<'a> {
 
     /// Removes a label and returns its value and origin.
     pub fn remove(&mut self, name: &str) -> Option<(Cow<'a, str>, LabelOrigin)> {
-        let at = self.find(name).ok()?;
+        let at = self.resolve(name)?;
         let field = self.fields.remove(at);
         self.track(&field, false);
         if field.origin == LabelOrigin::Parsed {
@@ -191,10 +230,16 @@ impl<'a> RecordLabels<'a> {
         Some((field.value, field.origin))
     }
 
-    /// Keeps only the labels for which `keep` returns true.
-    pub(super) fn retain(&mut self, mut keep: impl FnMut(&str, &str) -> bool) {
+    /// Keeps only the labels for which `keep` returns true, given the name, the ASCII name if that differs, and the value. With `only_first`, an
+    /// ASCII name is given only for the label that it resolves to.
+    pub(super) fn retain(&mut self, only_first: bool, mut keep: impl FnMut(&str, Option<&str>, &str) -> bool) {
         for field in std::mem::take(&mut self.fields) {
-            if keep(&field.name, &field.value) {
+            let ascii = self.aliases.iter().find(|(_, own)| *own == field.name).map(|(ascii, _)| ascii.as_str());
+            let is_first = |ascii: &&str| {
+                self.aliases.iter().find(|(name, _)| name == ascii).is_some_and(|(_, own)| *own == field.name)
+            };
+            let ascii = ascii.filter(|ascii| !only_first || is_first(ascii));
+            if keep(&field.name, ascii, &field.value) {
                 self.fields.push(field);
             } else {
                 self.track(&field, false);
@@ -219,13 +264,21 @@ impl<'a> RecordLabels<'a> {
 
     /// Sets a label extracted by a parser, unless a stage has already set that name. The first value wins, even across parsers.
     pub(super) fn extract(&mut self, name: Cow<'a, str>, value: Cow<'a, str>) -> Result<(), LabelLimitExceeded> {
+        let name = if self.spelling == Spelling::Ascii && !name.is_ascii() {
+            label_name(&name).into_owned().into()
+        } else {
+            name
+        };
         let name = if self.is_taken(&name) && !mutant!(ExtractedOverStored) { extracted(&name) } else { name };
         let parsed = self.find(&name).is_ok_and(|at| self.fields[at].origin == LabelOrigin::Parsed);
         if parsed || self.used_names.contains(&name) {
             return Ok(());
         }
         self.check_limits(&name, &value)?;
-        self.set(name, value, LabelOrigin::Parsed);
+        if !name.is_ascii() {
+            self.aliases.push((label_name(&name).into(), name.to_string()));
+        }
+        self.put(RecordLabel { name, value, origin: LabelOrigin::Parsed });
         Ok(())
     }
 
@@ -240,7 +293,7 @@ impl<'a> RecordLabels<'a> {
 
     /// Returns true if a stream label or metadata field has this name, or the name is reserved for pipeline errors.
     fn is_taken(&self, name: &str) -> bool {
-        let in_metadata = |wanted: &str| self.metadata.iter().any(|(name, _)| label_name(name) == wanted);
+        let in_metadata = |wanted: &str| self.metadata.iter().any(|(name, _)| self.spelling.name_of(name) == wanted);
         let moved = |name: &str| self.labels.get(name).is_some() && in_metadata(name);
         self.labels.get(name).is_some()
             || in_metadata(name)
@@ -278,17 +331,17 @@ impl<'a> RecordLabels<'a> {
 }
 
 /// Returns the name under which a metadata field appears in queries and results, given the stream's labels.
-pub fn visible_name<'a>(labels: &Labels, name: &'a str) -> Cow<'a, str> {
-    let name = label_name(name);
+pub fn visible_name<'a>(labels: &Labels, name: &'a str, spelling: Spelling) -> Cow<'a, str> {
+    let name = spelling.name_of(name);
     if labels.get(&name).is_some() { extracted(&name) } else { name }
 }
 
-/// Like [`label_name`], but reuses an owned key that is already a valid name.
-pub(super) fn into_label_name(key: Cow<'_, str>) -> Cow<'_, str> {
+/// Like [`field_name`], but reuses an owned key that is already a valid name.
+pub(super) fn into_field_name(key: Cow<'_, str>) -> Cow<'_, str> {
     match key {
-        Cow::Borrowed(key) => label_name(key),
+        Cow::Borrowed(key) => field_name(key),
         Cow::Owned(key) => {
-            let changed = match label_name(&key) {
+            let changed = match field_name(&key) {
                 Cow::Owned(name) => Some(name),
                 Cow::Borrowed(_) => None,
             };

@@ -116,14 +116,16 @@ impl KeepOrDropStage {
     }
 
     pub(super) fn apply(&self, fields: &mut RecordLabels<'_>) {
-        let chosen = |name: &str, value: &str| {
+        let chosen = |name: &str, ascii: Option<&str>, value: &str| {
             let fits =
                 |pattern: &Option<CompiledLabelMatcher>| pattern.as_ref().is_none_or(|pattern| pattern.matches(value));
-            self.choices.iter().any(|(chosen, pattern)| chosen == name && fits(pattern))
+            self.choices
+                .iter()
+                .any(|(chosen, pattern)| (chosen == name || Some(chosen.as_str()) == ascii) && fits(pattern))
         };
-        fields.retain(|name, value| {
+        fields.retain(self.is_keep, |name, ascii, value| {
             let stays = self.is_keep && (name == ERROR || name == ERROR_DETAILS);
-            stays || chosen(name, value) == self.is_keep
+            stays || chosen(name, ascii, value) == self.is_keep
         });
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use millpond_base::label::{Labels, label_name};
+use millpond_base::label::Labels;
 use millpond_base::limits::{SCAN_GROUP_KEY_BYTES_MAX, SCAN_GROUP_VALUES_MAX};
 use millpond_block::{BlockError, ValueMapper};
 
@@ -89,7 +89,7 @@ impl LabelColumns<'_> {
                 let labels = self.records.streams().iter().flat_map(|stream| stream.labels.iter());
                 let labels: BTreeSet<&str> = labels.map(|(name, _)| name).collect();
                 let mut names: Vec<String> =
-                    self.records.field_names()?.iter().map(|name| label_name(name).into_owned()).collect();
+                    self.records.field_names()?.iter().map(|name| self.spelling.name_of(name).into_owned()).collect();
                 // A field that collides with a stream label is renamed.
                 if names.iter().any(|name| labels.contains(name.as_str())) {
                     return Ok(None);

@@ -8,10 +8,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use memchr::memchr2;
-use millpond_base::label::{label_name, push_label_name};
+use millpond_base::label::{field_name, label_name, push_field_name};
 use millpond_base::limits::{FIELD_BYTES_PER_RECORD_MAX, FIELDS_PER_RECORD_MAX, JSON_DEPTH_MAX};
 
-use super::fields::{LabelLimitExceeded, into_label_name};
+use super::fields::{LabelLimitExceeded, into_field_name};
 use super::{LabelSink, LineParseError, LineParser, PipelineErrorKind};
 use crate::ast::LabelExtraction;
 use crate::error::QueryError;
@@ -356,8 +356,13 @@ pub(super) struct JsonParser(Vec<(String, JsonPath)>);
 impl JsonParser {
     /// Compiles a `| json` stage. Returns a parse error if a JSON path is invalid.
     pub(super) fn new(extractions: &[LabelExtraction]) -> Result<Self, QueryError> {
-        let path =
-            |extraction: &LabelExtraction| Ok((extraction.label.clone(), JsonPath::new(&extraction.expression)?));
+        let path = |LabelExtraction { label, expression }: &LabelExtraction| {
+            let is_key = label == expression && !label.is_ascii();
+            Ok((
+                label.clone(),
+                if is_key { JsonPath(vec![JsonPathStep::Key(label.clone())]) } else { JsonPath::new(expression)? },
+            ))
+        };
         extractions.iter().map(path).collect::<Result<_, _>>().map(Self)
     }
 
@@ -392,7 +397,9 @@ impl LineParser for JsonParser {
 
 /// The scalar values collected from a nested JSON object, each named by its keys joined with `_`.
 #[derive(Default)]
-struct FlattenedObject<'l> {
+struct FlattenedObject<'l, 'w> {
+    /// If set, other names are skipped.
+    is_wanted: Option<&'w dyn Fn(&str) -> bool>,
     scalars: Vec<(Cow<'l, str>, Cow<'l, str>)>,
     bytes: usize,
     /// The keys that lead to the nested object being read, joined with `_`. Empty at the top level.
@@ -402,16 +409,21 @@ struct FlattenedObject<'l> {
 /// Extracts the scalars of an object, joining nested keys with `_`. Skips arrays and `null`.
 pub(super) fn flatten<'l>(line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
     let mut flat = FlattenedObject::default();
-    let mut reader = JsonReader::new(line);
-    reader.object(&mut |reader, key| match reader.peek() {
-        Some(b'{') => {
-            flat.prefix.push_str(&label_name(&key));
-            flat.nested(reader)?;
-            flat.prefix.clear();
-            Ok(())
-        }
-        Some(_) | None => flat.add(into_label_name(key), reader.value()?),
-    })?;
+    flat.read(line)?;
+    flat.scalars.into_iter().try_for_each(|(name, value)| Ok(found(name, value)?))
+}
+
+/// Like [`flatten`], for some names, up to the first syntax error.
+pub(super) fn flatten_wanted<'l>(
+    line: &'l str,
+    is_wanted: &dyn Fn(&str) -> bool,
+    found: LabelSink<'_, 'l>,
+) -> Result<(), LineParseError> {
+    let mut flat = FlattenedObject { is_wanted: Some(is_wanted), ..FlattenedObject::default() };
+    if flat.read(line).is_err() {
+        // A number at the end of the line may have lost digits.
+        flat.scalars.pop_if(|(_, value)| value.as_bytes().as_ptr_range().end == line.as_bytes().as_ptr_range().end);
+    }
     flat.scalars.into_iter().try_for_each(|(name, value)| Ok(found(name, value)?))
 }
 
@@ -436,12 +448,24 @@ pub(crate) fn paths(line: &str) -> BTreeMap<String, Vec<String>> {
     paths
 }
 
-impl<'l> FlattenedObject<'l> {
+impl<'l> FlattenedObject<'l, '_> {
+    fn read(&mut self, line: &'l str) -> JsonResult<()> {
+        JsonReader::new(line).object(&mut |reader, key| match reader.peek() {
+            Some(b'{') => {
+                self.prefix.push_str(&field_name(&key));
+                self.nested(reader)?;
+                self.prefix.clear();
+                Ok(())
+            }
+            Some(_) | None => self.add(into_field_name(key), reader.value()?),
+        })
+    }
+
     fn nested(&mut self, reader: &mut JsonReader<'l>) -> JsonResult<()> {
         reader.object(&mut |reader, key| {
             let end = self.prefix.len();
             self.prefix.push('_');
-            push_label_name(&mut self.prefix, &key);
+            push_field_name(&mut self.prefix, &key);
             match reader.peek() {
                 Some(b'{') => self.nested(reader)?,
                 Some(_) | None => {
@@ -463,7 +487,7 @@ impl<'l> FlattenedObject<'l> {
             JsonValue::Plain(text) => Cow::Borrowed(text),
             JsonValue::Null | JsonValue::Nested(_) => return Ok(()),
         };
-        if name.is_empty() {
+        if name.is_empty() || self.is_wanted.is_some_and(|is_wanted| !is_wanted(&name)) {
             return Ok(());
         }
         self.bytes += name.len() + value.len();

@@ -6,8 +6,9 @@
 use std::borrow::Cow;
 
 use memchr::memchr2;
-use millpond_base::label::label_name;
+use millpond_base::label::field_name;
 
+use super::fields::is_key_of;
 use super::json::unescaped;
 use super::{LabelSink, LineParseError, LineParser, PipelineErrorKind};
 use crate::ast::LabelExtraction;
@@ -58,11 +59,11 @@ impl LineParser for LogfmtParser {
             };
             if self.keys.is_empty() {
                 if self.keep_empty || !value.is_empty() {
-                    found(label_name(key), value)?;
+                    found(field_name(key), value)?;
                 }
                 continue;
             }
-            for (label, _) in self.keys.iter().filter(|(_, wanted)| wanted == key || *wanted == label_name(key)) {
+            for (label, _) in self.keys.iter().filter(|(_, wanted)| wanted == key || is_key_of(key, wanted)) {
                 found(Cow::Borrowed(label), value.clone())?;
             }
         }

@@ -27,8 +27,10 @@ use std::sync::Arc;
 
 pub use columnar::{ColumnarPlan, LabelColumns};
 pub use extract::line_keys;
-pub(super) use fields::is_plain_name;
-pub use fields::{ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels, matches_any_name, visible_name};
+pub use fields::{
+    ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels, is_key_of, matches_any_name, visible_name,
+};
+pub(super) use fields::{is_plain_name, unextracted};
 pub(super) use json::paths as json_paths;
 pub use required::{ChunkFilters, RequiredContent};
 pub use unwrap::CompiledUnwrap;
@@ -38,13 +40,13 @@ use super::capture::PatternExpr;
 use super::error::{ParseErrorKind, QueryError};
 use super::filters::{LineFilters, invalid_argument};
 use super::lexer::TextPosition;
-use extract::KeyParser;
+use extract::{KeyParser, NamedKeyParser};
 use fields::LabelLimitExceeded;
 use format::{KeepOrDropStage, LabelFormatter, LineFormatter};
 use json::JsonParser;
 use labels::CompiledLabelFilter;
 use logfmt::LogfmtParser;
-use millpond_base::label::Labels;
+use millpond_base::label::{Labels, Spelling};
 use millpond_base::limits::QUERY_REGEXES_MAX;
 use regexp::RegexpParser;
 use search::CompiledSearch;
@@ -93,8 +95,8 @@ impl From<LabelLimitExceeded> for LineParseError {
 
 impl<'a> ProcessedRecord<'a> {
     /// Wraps a record that no stage has processed yet.
-    pub fn new(record: &PipelineInput<'a>) -> Self {
-        Self { line: Cow::Borrowed(record.line), fields: RecordLabels::new(record.labels, record.metadata) }
+    pub fn new(record: &PipelineInput<'a>, spelling: Spelling) -> Self {
+        Self { line: Cow::Borrowed(record.line), fields: RecordLabels::new(record.labels, record.metadata, spelling) }
     }
 
     fn parse(&mut self, parser: &'a impl LineParser) {
@@ -129,6 +131,7 @@ enum CompiledStage {
     Keep(KeepOrDropStage),
     Decolorize,
     Extract,
+    ExtractOnly(NamedKeyParser),
 }
 
 /// A parser of lines that consist of keys and values.
@@ -138,6 +141,8 @@ enum StructuredParser<'a> {
     Logfmt(&'a LogfmtParser),
     /// `| extract()`
     Keys,
+    /// Like `Keys`, but leaves malformed JSON to the full pipeline.
+    NamedKeys,
 }
 
 /// The `| pattern` parser.
@@ -162,6 +167,7 @@ pub struct LogPipeline {
     stored_filters: Vec<CompiledLabelFilter>,
     names: Vec<String>,
     steps: Vec<CompiledStage>,
+    spelling: Spelling,
 }
 
 impl LogPipeline {
@@ -176,7 +182,7 @@ impl LogPipeline {
         let (before, after) = stages.split_at(written);
         let leading: Vec<PipelineStage> = before.iter().filter(is_filter).cloned().collect();
         let rest = before.iter().filter(|stage| !is_filter(stage)).chain(after);
-        let rest = rest.filter(|stage| !matches!(stage, PipelineStage::Search(_)));
+        let rest = rest.filter(|stage| !matches!(stage, PipelineStage::Search(_) | PipelineStage::Unicode));
         let steps: Vec<CompiledStage> = rest.map(CompiledStage::new).collect::<Result<_, _>>()?;
         if steps.iter().map(CompiledStage::regexes_of_templates).sum::<usize>() > QUERY_REGEXES_MAX {
             let cause =
@@ -189,8 +195,13 @@ impl LogPipeline {
         let stored_filters: Vec<CompiledLabelFilter> = stored.into_iter().filter_map(condition).collect();
         let mut names = Vec::new();
         stored_filters.iter().for_each(|condition| condition.add_names(&mut names));
-        let search = CompiledSearch::new(stages)?.map(Arc::new);
-        Ok(Self { leading_line_filters: LineFilters::new(&leading)?, search, stored_filters, names, steps })
+        let spelling = PipelineStage::spelling_of(stages);
+        let search = CompiledSearch::new(stages, spelling)?.map(Arc::new);
+        Ok(Self { leading_line_filters: LineFilters::new(&leading)?, search, stored_filters, names, steps, spelling })
+    }
+
+    pub fn spelling(&self) -> Spelling {
+        self.spelling
     }
 
     /// Returns true if the pipeline only filters on the stored line, stream labels and structured metadata, without parsing or formatting.
@@ -220,7 +231,7 @@ impl LogPipeline {
 
     /// Runs the pipeline on a record that has passed [`ColumnarPlan::apply_leading_filters`]. Returns `None` if a stage drops it.
     pub fn run<'a>(&'a self, record: &PipelineInput<'a>) -> Option<ProcessedRecord<'a>> {
-        let mut processed = ProcessedRecord::new(record);
+        let mut processed = ProcessedRecord::new(record, self.spelling);
         self.process(record.timestamp, &mut processed).then_some(processed)
     }
 
@@ -257,6 +268,8 @@ fn writes_line(stage: &PipelineStage) -> bool {
         | PipelineStage::Drop(_)
         | PipelineStage::Keep(_)
         | PipelineStage::Search(_)
+        | PipelineStage::Unicode
+        | PipelineStage::ExtractOnly(_)
         | PipelineStage::Extract => false,
     }
 }
@@ -281,7 +294,10 @@ impl CompiledStage {
             PipelineStage::Keep(choices) => Self::Keep(KeepOrDropStage::new(choices, true)?),
             PipelineStage::Decolorize => Self::Decolorize,
             PipelineStage::Extract => Self::Extract,
-            PipelineStage::Search(_) => unreachable!("searches are compiled as leading filters"),
+            PipelineStage::ExtractOnly(names) => Self::ExtractOnly(NamedKeyParser(names.clone())),
+            PipelineStage::Search(_) | PipelineStage::Unicode => {
+                unreachable!("these stages apply to the whole pipeline")
+            }
         })
     }
 
@@ -298,6 +314,7 @@ impl CompiledStage {
             | Self::Labels(_)
             | Self::Keep(_)
             | Self::Decolorize
+            | Self::ExtractOnly(_)
             | Self::Extract => 0,
         }
     }
@@ -316,8 +333,8 @@ impl CompiledStage {
             Self::LabelFormat(writer) => writer.write(timestamp, record),
             Self::Keep(keep) => keep.apply(&mut record.fields),
             Self::Decolorize => format::decolorize(&mut record.line),
-            // The record keeps the labels that fit within its limits.
             Self::Extract => drop(record.try_parse(&KeyParser)),
+            Self::ExtractOnly(parser) => drop(record.try_parse(parser)),
         }
         true
     }

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use memchr::memmem::Finder;
+use millpond_base::label::label_name;
 use millpond_base::limits::{
     FIELD_BYTES_PER_RECORD_MAX, FIELDS_PER_RECORD_MAX, LABELS_MAX, LINE_BYTES_MAX, METADATA_FIELDS_MAX,
 };
@@ -17,6 +18,7 @@ use millpond_block::{BlockError, LineTemplates, ValueMapper};
 
 use super::extract::{KeyParser, is_json};
 use super::fields::{LabelLimitExceeded, PipelineErrorKind};
+use super::json::flatten;
 use super::layout::{LayoutCache, LayoutScope, TemplateLayout};
 use super::{LineParser, StructuredParser};
 
@@ -38,7 +40,7 @@ pub(super) struct Projection<'a> {
 pub(super) enum ProjectionOutcome {
     /// The line was parsed, possibly with an error.
     Parsed(Option<PipelineErrorKind>),
-    /// The line is near a per-record limit, so only the full pipeline can tell its labels.
+    /// The line is near a per-record limit, or cut off, so only the full pipeline can tell its labels.
     NearLimit,
 }
 
@@ -49,7 +51,7 @@ impl Projection<'_> {
         let named = match self.parser {
             StructuredParser::Json(parser) => parser.keys().any(has_digit),
             StructuredParser::Logfmt(parser) => parser.keys().any(has_digit),
-            StructuredParser::Keys => false,
+            StructuredParser::Keys | StructuredParser::NamedKeys => false,
         };
         named || self.names.iter().any(|name| has_digit(name))
     }
@@ -61,14 +63,19 @@ impl Projection<'_> {
             && match self.parser {
                 StructuredParser::Json(_) => false,
                 StructuredParser::Logfmt(parser) => parser.is_plain(),
-                StructuredParser::Keys => !is_json(line.as_bytes()),
+                StructuredParser::Keys | StructuredParser::NamedKeys => !is_json(line.as_bytes()),
             };
         let (mut labels, mut bytes, mut found) = (0, 0, Vec::new());
         let mut sink = |name: Cow<'_, str>, value: Cow<'_, str>| {
             (labels, bytes) = (labels + 1, bytes + name.len() + value.len());
-            if let Some(label) = self.names.iter().position(|wanted| *wanted == name).filter(|at| !found.contains(at)) {
-                found.push(label);
-                each(label, &value);
+            let ascii = (!name.is_ascii()).then(|| label_name(&name));
+            for name in [Some(&*name), ascii.as_deref()].into_iter().flatten() {
+                if let Some(label) =
+                    self.names.iter().position(|wanted| wanted == name).filter(|at| !found.contains(at))
+                {
+                    found.push(label);
+                    each(label, &value);
+                }
             }
             // An error is the only way to stop a parser.
             if may_stop && found.len() == self.names.len() { Err(LabelLimitExceeded::Labels) } else { Ok(()) }
@@ -76,12 +83,14 @@ impl Projection<'_> {
         let parsed = match self.parser {
             StructuredParser::Json(parser) => parser.parse(line, &mut sink),
             StructuredParser::Logfmt(parser) => parser.parse(line, &mut sink),
-            StructuredParser::Keys => KeyParser.parse(line, &mut sink),
+            StructuredParser::NamedKeys if is_json(line.as_bytes()) => flatten(line, &mut sink),
+            StructuredParser::Keys | StructuredParser::NamedKeys => KeyParser.parse(line, &mut sink),
         };
         match parsed.err().map(|error| error.failure) {
             _ if may_stop => ProjectionOutcome::Parsed(None),
             _ if labels > EXTRACTED_MAX || bytes > EXTRACTED_BYTES_MAX => ProjectionOutcome::NearLimit,
             Some(PipelineErrorKind::Limit) => ProjectionOutcome::NearLimit,
+            Some(_) if matches!(self.parser, StructuredParser::NamedKeys) => ProjectionOutcome::NearLimit,
             error => ProjectionOutcome::Parsed(error),
         }
     }

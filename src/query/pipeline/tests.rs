@@ -193,7 +193,7 @@ fn parsers_enforce_per_record_limits_and_report_them() {
     assert!(many[1].1.contains(&FIELDS_PER_RECORD_MAX.to_string()), "{many:?}");
     let many = found(&[logfmt(false, false, &[])], &wide(FIELDS_PER_RECORD_MAX + 1, " ", |key| format!("k{key}=1")));
     assert_eq!((error_of(&many), many.len()), (Some("RecordLimitErr"), FIELDS_PER_RECORD_MAX + 2));
-    let mut fields = RecordLabels::new(&labels, &[]);
+    let mut fields = RecordLabels::new(&labels, &[], Spelling::Ascii);
     fields.set_error(PipelineErrorKind::Template, "é".repeat(ERROR_DETAILS_BYTES_MAX));
     assert_eq!(fields.get(ERROR_DETAILS).map(str::len), Some(ERROR_DETAILS_BYTES_MAX));
     let long = "a".repeat(100_000);

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use super::fields::{PipelineErrorKind, into_label_name};
+use super::fields::{PipelineErrorKind, into_field_name};
 use super::json::{JsonReader, JsonValue};
 use super::{LineParseError, ProcessedRecord};
 
@@ -41,7 +41,7 @@ fn read(line: &str) -> Result<Option<PackedEntry<'_>>, LineParseError> {
                 entry.get_or_insert(text);
             }
             JsonValue::Text(text) => {
-                let name = into_label_name(key);
+                let name = into_field_name(key);
                 if !name.is_empty() {
                     labels.push((name, text))
                 }

@@ -195,9 +195,7 @@ impl WindowCounter {
                 None => RecordOutcome::Dropped,
                 Some(processed) if processed.fields.error().is_some() => RecordOutcome::Error,
                 Some(processed) => {
-                    let labels = processed.fields.iter().map(|(name, value, _)| (name, value));
-                    let kept = labels.filter(|(name, _)| grouping.as_ref().is_none_or(|grouping| grouping.keeps(name)));
-                    RecordOutcome::Series(series.index.number(&key_of(kept)))
+                    RecordOutcome::Series(series.index.number(&processed.fields.group_key(grouping.as_ref())))
                 }
             }
         };

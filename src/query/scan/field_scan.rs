@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use millpond_base::label::label_name;
 use millpond_block::BlockError;
 use millpond_block::selection::RowSelection;
 
@@ -61,7 +60,9 @@ impl FieldScanner {
         tallies.iter().for_each(|tally| self.counts.add_records(*tally));
         let mut names: BTreeSet<String> = self.query.keys.iter().cloned().collect();
         if !self.query.only_keys {
-            names.extend(chunk.records.field_names()?.iter().map(|name| label_name(name).into_owned()));
+            names.extend(
+                chunk.records.field_names()?.iter().map(|name| self.pipeline.spelling().name_of(name).into_owned()),
+            );
             let labels: BTreeSet<&str> =
                 chunk.visible_streams().flat_map(|stream| stream.labels.iter()).map(|(name, _)| name).collect();
             names.extend(labels.into_iter().map(str::to_owned));
@@ -82,9 +83,12 @@ impl FieldScanner {
         self.counts.add_records(tally);
         for (name, value, origin) in processed.fields.iter() {
             let is_stored = origin != LabelOrigin::Parsed && !self.query.only_keys && is_plain_name(name);
-            if is_stored || self.query.keys.iter().any(|key| key == name) {
+            if is_stored && self.query.keys.iter().all(|key| key != name) {
                 self.counts.add_values(name, std::iter::once((value, tally)));
             }
+        }
+        for key in self.query.keys.iter().collect::<BTreeSet<_>>() {
+            self.counts.add_values(key, processed.fields.get(key).map(|value| (value, tally)).into_iter());
         }
     }
 

@@ -1,12 +1,13 @@
 //! Mines the line patterns of the records that pass a pipeline.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
-use millpond_base::label::{Labels, SERVICE_LABEL};
+use millpond_base::label::{Labels, SERVICE_LABEL, Spelling};
 use millpond_base::level::LEVEL_FIELD;
 use millpond_block::records::RecordReader;
 use millpond_block::selection::RowSelection;
-use millpond_block::{BlockError, SimilarLines, SimilarLinesVisitor};
+use millpond_block::{BlockError, SearchStrings, SimilarLines, SimilarLinesVisitor};
 
 use super::IsCancelledFn;
 use super::chunk::OpenChunk;
@@ -14,7 +15,12 @@ use super::distinct_values::DistinctValues;
 use crate::error::QueryError;
 use crate::overview::patterns::PatternMiner;
 use crate::overview::trends::{PartialTrends, TrendsQuery, group_name};
+use crate::overview::word_pattern::WIDE_LEAD_BYTES;
 use crate::pipeline::{ColumnarPlan, LogPipeline, PipelineInput};
+
+static WIDE_CHARACTERS: LazyLock<SearchStrings> = LazyLock::new(|| {
+    SearchStrings::new(WIDE_LEAD_BYTES.map(|byte| vec![byte]).into()).expect("the search strings are not empty")
+});
 
 pub(super) struct PatternScanner {
     pub(super) query: TrendsQuery,
@@ -28,7 +34,8 @@ pub(super) struct PatternScanner {
 impl PatternScanner {
     pub(super) fn new(query: TrendsQuery) -> Result<Self, QueryError> {
         let pipeline = LogPipeline::new(&query.logs.stages)?;
-        let (plan, miner) = (ColumnarPlan::for_logs(&pipeline), PatternMiner::new(query.buckets));
+        let (plan, mut miner) = (ColumnarPlan::for_logs(&pipeline), PatternMiner::new(query.buckets));
+        miner.spelling = pipeline.spelling();
         Ok(Self { query, pipeline, plan, miner, records: 0 })
     }
 
@@ -120,8 +127,18 @@ fn mine_templates(
         }
     }
     let times = records.timestamps()?;
-    records
-        .group_lines(rows, &mut TemplatePatternFeeder { miner, groups: &groups, group_of: &group_of, times, stopped })
+    // A template's variable may hold several words of a script without spaces.
+    let mut wide = if miner.spelling == Spelling::Unicode { rows.clone() } else { RowSelection::default() };
+    if !wide.is_empty() {
+        records.retain_any(&WIDE_CHARACTERS, &mut wide)?;
+    }
+    if !wide.is_empty() {
+        records.visit_lines(&wide, &mut |row, line| miner.count(&groups[group_of[row] as usize], line, times[row]))?;
+    }
+    records.group_lines(
+        &rows.without(&wide),
+        &mut TemplatePatternFeeder { miner, groups: &groups, group_of: &group_of, times, stopped },
+    )
 }
 
 /// Feeds a sealed block's lines to the pattern miner in groups that share a template (their constant text).
@@ -177,7 +194,7 @@ mod tests {
 
     /// Generates lines from a few templates, some with quoted strings that have templates of their own.
     fn line() -> impl Strategy<Value = String> {
-        let number = || prop::sample::select(vec!["1", "7", "7a", "12345678", "n1"]);
+        let number = || prop::sample::select(vec!["1", "7", "7a", "12345678", "n1", "3µs", "第1次", "第22次，完"]);
         let text =
             prop::sample::select(vec!["GET /a/1 x", "GET /a/2 x", "GET /b x", "a \\\"b 1\\\" c", "/", "1 /", "2 /"]);
         (0..5, number(), number(), text).prop_map(|(kind, one, other, text)| match kind {

@@ -13,7 +13,7 @@ mod tier;
 use crate::partial::SkipCounts;
 use fixtures::*;
 use millpond_base::id::{IdempotencyKey as RequestIdempotencyKey, RaftIndex, Term};
-use millpond_base::label::Labels;
+use millpond_base::label::{Labels, Spelling};
 use millpond_base::record::{Record, StreamRecords};
 use millpond_base::retention::HiddenRecordsFilter;
 use millpond_block::l0;
@@ -192,7 +192,7 @@ proptest! {
             let PartialData::Records(part) = run_scan(&offsets(query.clone()), &world.view).found else { panic!("expected records") };
             prop_assert!(part.records.len() <= limit as usize && Some(part.next) > query.from);
             query.from = Some(part.next);
-            found.extend(records(ShardId(0), part));
+            found.extend(records(ShardId(0), part, Spelling::Ascii));
         }
         let expected: Vec<ResultRecord> = world.all.iter().cloned().filter_map(process).collect();
         prop_assert_eq!(found, expected);
@@ -210,7 +210,7 @@ proptest! {
             let PartialData::Records(part) = try_scan(&request, &world.view, options)?.found else { panic!("expected records") };
             prop_assert!(part.next > start);
             start = part.next.min(end);
-            found.extend(records(ShardId(0), part));
+            found.extend(records(ShardId(0), part, Spelling::Ascii));
         }
         let expected: Vec<ResultRecord> = world.all.iter().filter(|record| record.timestamp >= since).cloned().collect();
         prop_assert_eq!(found, expected);
@@ -257,7 +257,7 @@ proptest! {
             let request = ShardRequest { tenant: Some("t".into()), want, hidden: Vec::new(), tenant_label: false };
             let PartialData::Records(part) = run_scan(&request, &world.view).found else { panic!("expected records") };
             let complete = part.complete;
-            found.extend(records(ShardId(0), part));
+            found.extend(records(ShardId(0), part, Spelling::Ascii));
             if complete {
                 break;
             }
@@ -281,7 +281,7 @@ proptest! {
             let PartialData::Records(part) = run_scan(&request, &world.view).found else { panic!("expected records") };
             prop_assert!(part.records.len() <= limit as usize);
             query.from = Some(part.next);
-            found.extend(records(ShardId(1), part));
+            found.extend(records(ShardId(1), part, Spelling::Ascii));
         }
         let expected: Vec<ResultRecord> = world.all.iter().filter(|record| record.offset >= from).cloned().collect();
         prop_assert_eq!(found, expected);
@@ -323,7 +323,7 @@ proptest! {
         for world in &worlds {
             let request = ShardRequest { hidden: hidden.clone(), ..offsets(OffsetQuery { logs: None, from: None, limit: 99, since: None }) };
             let PartialData::Records(part) = run_scan(&request, &world.view).found else { panic!("expected records") };
-            let found = records(world.view.shard, part);
+            let found = records(world.view.shard, part, Spelling::Ascii);
             let kept: Vec<ResultRecord> = world.all.iter().filter(|record| shown(record)).cloned().collect();
             prop_assert_eq!(found, kept);
         }
@@ -345,7 +345,7 @@ proptest! {
             let mut scan = ShardScan::new(&offsets(OffsetQuery { logs: None, from, limit: 99, since: None }), &view)?;
             while scan.step()? {}
             let PartialData::Records(part) = scan.finish().found else { panic!("expected records") };
-            Ok(records(ShardId(0), part))
+            Ok(records(ShardId(0), part, Spelling::Ascii))
         };
         prop_assert_eq!(found(None), Ok(left.clone()));
         prop_assert_eq!(found(Some(last + 1)), Ok(left.clone()));

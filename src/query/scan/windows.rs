@@ -12,7 +12,6 @@ use crate::error::QueryError;
 use crate::pipeline::{LogPipeline, PipelineErrorKind, PipelineInput, ProcessedRecord, RecordLabels};
 use crate::plan::EvalPoints;
 use crate::range::{PointRange, points_covering, points_covering_with_span};
-use crate::series::key_of;
 
 /// Maps the evaluation steps of a cached result to those of a query with `count` steps.
 #[derive(Clone, Copy)]
@@ -133,6 +132,7 @@ pub(super) fn needs_lines(stages: &[PipelineStage]) -> bool {
         | PipelineStage::Regexp(_)
         | PipelineStage::Unpack
         | PipelineStage::Extract
+        | PipelineStage::ExtractOnly(_)
         | PipelineStage::LineFormat(_) => true,
         PipelineStage::LabelFormat(formats) => {
             formats.iter().any(|format| matches!(format.source, LabelAssignmentValue::Template(_)))
@@ -141,6 +141,7 @@ pub(super) fn needs_lines(stages: &[PipelineStage]) -> bool {
         | PipelineStage::Drop(_)
         | PipelineStage::Keep(_)
         | PipelineStage::Decolorize
+        | PipelineStage::Unicode
         | PipelineStage::Search(_) => false,
     })
 }
@@ -168,6 +169,5 @@ pub(super) fn series_key(fields: &RecordLabels<'_>, grouping: Option<&LabelGroup
     {
         return Err(QueryError::Pipeline { error: error.to_owned(), series: fields.to_labels().to_string() });
     }
-    let kept = fields.iter().filter(|(name, ..)| grouping.is_none_or(|grouping| grouping.keeps(name)));
-    Ok(key_of(kept.map(|(name, value, _)| (name, value))))
+    Ok(fields.group_key(grouping))
 }

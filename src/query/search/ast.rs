@@ -21,8 +21,9 @@ pub enum SearchExpr {
     Pattern(String),
     /// The record has a value for `name` that passes `test`.
     ///
-    /// The value is the first that is not empty of: the stream label, the last field whose label name is `name`, and the first such key
-    /// that `| extract()` finds in the line. Without a value, the term matches only if `or_text` does as a `Text`.
+    /// The value is the first that is not empty of: the stream label, the last field with that name in either spelling, and the first such key
+    /// that `| extract()` finds in the line. For a name beyond ASCII, a label or field that is
+    /// stored under its ASCII name comes last. Without a value, the term matches only if `or_text` does as a `Text`.
     ///
     /// If `name` is `x_extracted` and the stream has the label `x`, the field and the key `x` come before those of `name`.
     Value {

@@ -1,6 +1,6 @@
 //! The measures of a statistics table, such as `p95(took)`, and their metric expressions.
 
-use millpond_base::label::{SERVICE_LABEL, label_name};
+use millpond_base::label::{SERVICE_LABEL, field_name};
 use millpond_base::level::LEVEL_FIELD;
 
 use crate::ast::{
@@ -23,7 +23,7 @@ fn call(text: &str) -> Option<(&str, &str)> {
 }
 
 fn name(text: &str) -> Option<String> {
-    (!text.is_empty() && !text.contains(['(', ')'])).then(|| unaliased(&label_name(text)))
+    (!text.is_empty() && !text.contains(['(', ')'])).then(|| unaliased(&field_name(text)))
 }
 
 /// Gives `service` and `level` the meaning that they have in a search.
@@ -75,6 +75,13 @@ impl Measure {
         let filters = finite.map(|(op, value)| LabelFilter::Number { name: label.clone(), op, value });
         let filters = if convert == UnwrapConversion::Number { filters.into() } else { Vec::new() };
         Some(Self::Numbers { op, quantile, unwrap: UnwrapClause { label, convert, filters } })
+    }
+
+    pub(super) fn name(&self) -> Option<&String> {
+        match self {
+            Self::Count => None,
+            Self::Distinct(name) | Self::Numbers { unwrap: UnwrapClause { label: name, .. }, .. } => Some(name),
+        }
     }
 
     /// Returns the value for a group without samples.

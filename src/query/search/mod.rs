@@ -13,11 +13,14 @@ mod tests;
 
 pub use ast::SearchExpr;
 pub use millpond_block::value_keys::fold_case;
-pub use parser::parse;
+pub use parser::{parse, parse_as};
 
-use millpond_base::label::SERVICE_LABEL;
+use millpond_base::label::{SERVICE_LABEL, Spelling};
 
-use super::ast::{FilterOperand, LabelMatchOp, LineFilter, LineFilterOp, LogExpr, Matcher, PipelineStage};
+use super::ast::{
+    FilterOperand, LabelAssignmentValue, LabelFormat, LabelMatchOp, LineFilter, LineFilterOp, LogExpr, Matcher,
+    PipelineStage,
+};
 use super::error::QueryError;
 use ast::ValueTest;
 
@@ -32,12 +35,29 @@ pub fn log_query(text: &str) -> Result<LogExpr, QueryError> {
     Ok(LogExpr { matchers: vec![all], stages: stage.into_iter().collect() })
 }
 
+/// Returns true if a search or a template in the query means something else with [`Spelling::Unicode`].
+pub fn needs_unicode(logs: &LogExpr) -> bool {
+    let differs =
+        |text: &str| text.contains("@pattern") || !text.is_ascii() && parse(text) != parse_as(text, Spelling::Ascii);
+    let has_name = |template: &str| {
+        let actions = template.split("{{").skip(1).filter_map(|action| action.split("}}").next());
+        actions.flat_map(|action| action.split(['"', '`']).step_by(2)).any(|unquoted| !unquoted.is_ascii())
+    };
+    let sets_from_name =
+        |format: &LabelFormat| matches!(&format.source, LabelAssignmentValue::Template(text) if has_name(text));
+    logs.stages.iter().any(|stage| {
+        matches!(stage, PipelineStage::Search(text) if differs(text))
+            || matches!(stage, PipelineStage::LineFormat(text) if has_name(text))
+            || matches!(stage, PipelineStage::LabelFormat(formats) if formats.iter().any(sets_from_name))
+    })
+}
+
 /// Returns the texts that a query looks for, in lower case, for a client to highlight.
 pub fn highlights(logs: &LogExpr) -> Vec<String> {
     let mut texts = Vec::new();
     for stage in &logs.stages {
         if let PipelineStage::Search(text) = stage {
-            parse(text).iter().for_each(|expr| add_highlights(expr, &mut texts));
+            parse_as(text, logs.spelling()).iter().for_each(|expr| add_highlights(expr, &mut texts));
         } else if let PipelineStage::Filter(LineFilter { op: LineFilterOp::Contains, alternatives }) = stage {
             let text = |operand: &FilterOperand| match operand {
                 FilterOperand::Text(text) => Some(text.to_lowercase()),

@@ -9,16 +9,19 @@ use std::fmt;
 use std::str::FromStr;
 
 use millpond_base::id::ShardId;
-use millpond_base::label::SERVICE_LABEL;
+use millpond_base::label::{SERVICE_LABEL, Spelling};
 use millpond_base::level::LEVEL_FIELD;
 use millpond_base::time::to_rfc3339;
 use serde::Serialize;
 
 use crate::error::QueryError;
 use crate::merge::ResultRecord;
-use crate::pipeline::{line_keys, visible_name};
+use crate::pipeline::{is_key_of, line_keys, visible_name};
 use crate::plan::{LogQuery, SortDirection};
 use crate::writer::{ResponseLabels, fields_of, text, write};
+
+/// Excel reads a CSV file as UTF-8 only if it starts with this byte order mark, which other programs take for part of the first name.
+pub const EXCEL_PREFIX: &str = "\u{feff}";
 
 /// Identifies a record and its place in a result. Its text is `TIMESTAMP-SHARD-OFFSET`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,9 +159,22 @@ impl RecordFormat {
                 let mut cells =
                     vec![time().into(), (*record.tenant).into(), service.into(), level.into(), (*record.line).into()];
                 let mut keys = None;
-                let mut key = |name: &str| keys.get_or_insert_with(|| keys_of(record)).get(name).cloned();
+                let mut key = |name: &str| {
+                    let keys = keys.get_or_insert_with(|| keys_of(record));
+                    keys.get(name)
+                        .or_else(|| keys.iter().find(|(key, _)| is_key_of(key, name)).map(|(_, value)| value))
+                        .cloned()
+                };
+                let by_ascii_name = |name: &str| {
+                    record
+                        .metadata
+                        .iter()
+                        .chain(&record.parsed)
+                        .find(|(key, _)| !key.is_ascii() && is_key_of(key, name))
+                };
+                let field = |name: &str| stored(name).or_else(|| by_ascii_name(name).map(|(_, value)| value.as_str()));
                 cells.extend(
-                    columns.iter().map(|name| stored(name).map(Cow::from).or_else(|| key(name)).unwrap_or_default()),
+                    columns.iter().map(|name| field(name).map(Cow::from).or_else(|| key(name)).unwrap_or_default()),
                 );
                 if columns.is_empty() {
                     cells.extend([text(&labels).into(), text(&fields).into()]);
@@ -176,7 +192,8 @@ impl RecordFormat {
 fn keys_of(record: &ResultRecord) -> BTreeMap<Cow<'_, str>, Cow<'_, str>> {
     let keys = line_keys(&record.line).into_iter();
     let keys = keys.filter(|(name, value)| !value.is_empty() && record.labels.get(name) != Some(value));
-    keys.map(|(name, value)| (visible_name(&record.labels, &name).into_owned().into(), value)).collect()
+    keys.map(|(name, value)| (visible_name(&record.labels, &name, Spelling::Unicode).into_owned().into(), value))
+        .collect()
 }
 
 pub(super) fn csv_row<'a>(cells: impl Iterator<Item = Cow<'a, str>>) -> String {

@@ -2,7 +2,7 @@
 //!
 //! People paste log lines into a search box, so whatever is not clearly syntax is text, and few inputs are errors.
 
-use millpond_base::label::{SERVICE_LABEL, label_name};
+use millpond_base::label::{SERVICE_LABEL, Spelling, field_name, is_field_name_char, label_name};
 use millpond_base::level::{LEVEL_FIELD, LogSeverity};
 use millpond_base::limits::{QUERY_DEPTH_MAX, QUERY_TEXT_BYTES_MAX, SEARCH_TERMS_MAX};
 
@@ -45,7 +45,12 @@ const NOT_VALUES: [&str; 5] = ["//", "\\", ":", "=", ">"];
 /// # Errors
 /// `QueryError::Parse`, with a position in `text`.
 pub fn parse(text: &str) -> Result<SearchExpr, QueryError> {
-    let mut parser = SearchParser { text, at: 0, open: 0, terms: 0 };
+    parse_as(text, Spelling::Unicode)
+}
+
+/// Like [`parse`], for a pipeline with this spelling.
+pub fn parse_as(text: &str, spelling: Spelling) -> Result<SearchExpr, QueryError> {
+    let mut parser = SearchParser { text, spelling, at: 0, open: 0, terms: 0 };
     if text.len() > QUERY_TEXT_BYTES_MAX {
         return Err(parser.error(ParseErrorKind::TooLong { bytes: text.len(), max: QUERY_TEXT_BYTES_MAX }));
     }
@@ -54,6 +59,7 @@ pub fn parse(text: &str) -> Result<SearchExpr, QueryError> {
 
 struct SearchParser<'a> {
     text: &'a str,
+    spelling: Spelling,
     at: usize,
     /// The number of open groups.
     open: usize,
@@ -206,7 +212,10 @@ impl<'a> SearchParser<'a> {
     /// Parses a term with a name and an operator. Returns `None`, at any position, if the term is text.
     fn named(&mut self) -> Result<Option<SearchExpr>, QueryError> {
         let (start, rest) = (self.at, self.rest());
-        let after = rest.trim_start_matches(|next: char| next.is_alphanumeric() || "_.@-".contains(next));
+        let is_unicode = self.spelling == Spelling::Unicode;
+        let after = rest.trim_start_matches(|next: char| {
+            next.is_alphanumeric() || "_.@-".contains(next) || is_unicode && is_field_name_char(next)
+        });
         let name = &rest[..rest.len() - after.len()];
         let is_name =
             !name.starts_with(['.', '-']) && name.contains(|letter: char| letter.is_alphabetic() || letter == '_');
@@ -214,6 +223,9 @@ impl<'a> SearchParser<'a> {
         let Some((symbol, operator)) = found else { return Ok(None) };
         self.at += name.len() + symbol.len();
         let value_start = self.at;
+        // An underscore is not a letter, so this cannot turn a name into `level`, `service` or `@pattern`.
+        let ascii = (!is_unicode && !name.is_ascii()).then(|| label_name(name));
+        let name = ascii.as_deref().unwrap_or(name);
         if symbol == ":"
             && let Some(term) = self.several_values(name)?
         {
@@ -289,7 +301,7 @@ impl<'a> SearchParser<'a> {
 }
 
 fn value_term(name: &str, test: ValueTest, or_text: Option<&str>) -> SearchExpr {
-    SearchExpr::Value { name: label_name(name).into_owned(), test, or_text: or_text.map(str::to_owned) }
+    SearchExpr::Value { name: field_name(name).into_owned(), test, or_text: or_text.map(str::to_owned) }
 }
 
 fn has_value(name: &str) -> SearchExpr {

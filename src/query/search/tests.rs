@@ -123,3 +123,26 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_stored_search_without_the_unicode_stage_keeps_its_ascii_names() {
+    let parsed = |text, spelling| shown(&parse_as(text, spelling).unwrap());
+    assert_eq!(parsed("买家:=甲 金额（元）:=5", Spelling::Ascii), "(__=甲 <金额（元）:=5>)");
+    assert_eq!(parsed("买家:=甲 金额（元）:=5", Spelling::Unicode), "(买家=甲 金额（元）=5)");
+    let needs = |text| needs_unicode(&log_query(text).unwrap());
+    assert_eq!(["user:甲 失败", "买家:甲", "@pattern:<#>"].map(needs), [false, true, true]);
+    let formats = |template: &str| {
+        needs_unicode(&LogExpr { matchers: Vec::new(), stages: vec![PipelineStage::LineFormat(template.into())] })
+    };
+    assert_eq!([r#"用户 {{.user | default "无"}}"#, "{{.用户}}"].map(formats), [false, true]);
+}
+
+#[test]
+fn a_name_beyond_ascii_gives_every_pipeline_the_unicode_stage_once() {
+    let printed = |text: &str| plan::parse(text).unwrap().to_string();
+    let expected = r#"sum by (城市) (count_over_time({a="b"} | unicode() | json [1m]))"#;
+    for text in [r#"sum by (城市) (count_over_time({a="b"}[1m] | json))"#, expected] {
+        assert_eq!(printed(text).replace(" [", "["), expected.replace(" [", "["));
+    }
+    assert!(plan::parse(r#"{城市="b"}"#).unwrap_err().to_string().contains("after the selector"));
+}

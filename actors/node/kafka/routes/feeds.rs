@@ -10,6 +10,7 @@ use millpond_core::access::Principal;
 use millpond_core::cluster::{Catalogue, ClusterCommand, ClusterState, Versioned};
 use millpond_core::id::ClusterVersion;
 use millpond_core::kafka::topic::{Feed, Topic, check_name, tenant_prefix};
+use millpond_core::label::Spelling;
 use millpond_core::limits;
 use millpond_core::query::merge::ResultData;
 use millpond_core::query::plan::{LogQuery, Query, SortDirection, parse};
@@ -53,7 +54,9 @@ pub(super) async fn put(kafka: KafkaHandle, request: Request) -> Result<Response
     let FeedRequest { query, replace } = read_json_limited(request, BODY_BYTES_MAX).await?;
     // The error of the parser has a code and a position.
     parse(&query)?;
-    Feed::parse(&query).map_err(RequestError::bad_request)?;
+    if Feed::parse(&query).map_err(RequestError::bad_request)?.spelling() == Spelling::Unicode {
+        upgraded_cluster(&kafka.context, ClusterVersion::RECOVERY, "names beyond ASCII").await?;
+    }
     let object = Feed::object_name(&tenant, &name);
     let feed = Feed { tenant, name, query, author: principal.name.to_string(), changed_at: kafka.context.now() };
     let before = upgraded_cluster(&kafka.context, ClusterVersion::KAFKA, "feeds").await?;

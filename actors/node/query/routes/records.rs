@@ -8,6 +8,7 @@
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use millpond_core::label::Spelling;
 use millpond_core::limits;
 use millpond_core::query::QueryError;
 use millpond_core::query::merge::{ResultRecord, records as answer_records};
@@ -83,7 +84,7 @@ fn page_response(page: RecordPage, whole: bool) -> Response {
 
 fn records_of(partial: PartialResult) -> Vec<ResultRecord> {
     let PartialResult { shard, found, .. } = partial;
-    if let PartialData::Records(found) = found { answer_records(shard, found) } else { Vec::new() }
+    if let PartialData::Records(found) = found { answer_records(shard, found, Spelling::Unicode) } else { Vec::new() }
 }
 
 #[cfg(test)]

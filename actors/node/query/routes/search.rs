@@ -4,6 +4,8 @@
 use axum::extract::Request;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
+use millpond_core::id::ClusterVersion;
+use millpond_core::label::label_name;
 use millpond_core::query::ast::{LogExpr, LogQlExpr};
 use millpond_core::query::overview::field_counts::{FieldCountsQuery, parse_names};
 use millpond_core::query::overview::trends::TrendParameters;
@@ -121,6 +123,7 @@ async fn patterns(admission: QueryAdmission, request: Request) -> Response {
 }
 
 async fn fields(admission: QueryAdmission, request: Request) -> Response {
+    let is_upgraded = admission.context().state.cluster().version() >= ClusterVersion::RECOVERY;
     run_query(&admission, "search_fields", request, |context| {
         let (params, (start, end)) = (&context.params, range(context)?);
         let time = |name| params.get(name).map(|text| parse_time(name, text)).transpose();
@@ -130,7 +133,8 @@ async fn fields(admission: QueryAdmission, request: Request) -> Response {
         };
         let only_keys = params.get("names").is_some();
         let list = if only_keys { "names" } else { "keys" };
-        let keys = parse_names(list, params.get(list).unwrap_or(""))?;
+        let mut keys = parse_names(list, params.get(list).unwrap_or(""))?;
+        keys.iter_mut().filter(|_| !is_upgraded).for_each(|key| *key = label_name(key).into_owned());
         Query::field_counts(
             FieldCountsQuery { logs: logs(params)?, start, end, keys, only_keys, selection },
             params.number("limit")?,

@@ -30,7 +30,7 @@ use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes};
 use crate::http::websocket::PendingWebSocket;
 use crate::query::metrics::QueryMetrics;
 use crate::query::running::{QueryRegistration, TAIL_KIND};
-use crate::query::{LiveTail, QueryAdmission, TailRequest};
+use crate::query::{LiveTail, QueryAdmission, TailRequest, choose_spelling};
 
 /// The default start of a tail, as a duration before now.
 const START_DEFAULT: Duration = Duration::from_secs(3_600);
@@ -44,9 +44,11 @@ pub(super) fn routes(admission: QueryAdmission) -> Routes {
 async fn tail(admission: QueryAdmission, mut request: Request) -> Result<Response, RequestError> {
     let params = RequestParams::from_query(request.uri().query())?;
     stale::refuse(&params)?;
-    let tail_request = tail_request(&admission, &request, &params)?;
+    let mut tail_request = tail_request(&admission, &request, &params)?;
     let (encoding, is_resumable) =
         (encoding(request.headers()), params.flag("positions")? || tail_request.after.is_some());
+    // Loki's clients send neither.
+    choose_spelling(admission.context(), &mut tail_request.logs, is_resumable || params.has("q"))?;
     // A browser hides why a handshake failed, so the web UI repeats the request without a WebSocket to learn the cause.
     admission.check_tail(&tail_request).await?;
     let websocket = PendingWebSocket::from_request(&mut request, "a tail").await?;

@@ -1,6 +1,7 @@
 //! Generates plain searches. Each is written for one record, its *target*: terms come mostly from its texts, in another case or slightly
 //! changed, so that they match it and few other records, or just fail to.
 
+use millpond_core::label::Spelling;
 use millpond_core::query::search;
 
 use super::super::parsers::line_keys;
@@ -42,7 +43,9 @@ pub(super) fn search(rng: &mut SimRng, target: &ReferenceRecord, other: &Referen
     let must_match = !rng.one_in(4);
     let mut generator = SearchGenerator { rng, target, other };
     let mut candidates = (0..RETRIES).map(|_| generator.sequence(2));
-    let is_usable = |text: &String| search::parse(text).is_ok_and(|parsed| !must_match || matches(&parsed, target));
+    let is_usable = |text: &String| {
+        search::parse_as(text, Spelling::Ascii).is_ok_and(|parsed| !must_match || matches(&parsed, target))
+    };
     candidates.find(is_usable).unwrap_or_default()
 }
 

@@ -10,7 +10,7 @@ use millpond_base::limits::LEVEL_SCAN_BYTES;
 use millpond_base::record::SharedText;
 
 use super::LogSeverity;
-use crate::normalize::RawRecord;
+use crate::normalize::TextPairs;
 
 /// A longer value stays only in the line, so that a client cannot make a record exceed the limit on fields.
 const VALUE_BYTES_MAX: usize = 2_048;
@@ -55,18 +55,16 @@ pub(super) fn of_status(line: &[u8]) -> Option<LogSeverity> {
     AccessLine::parse(line)?.status.starts_with(b"5").then_some(LogSeverity::Error)
 }
 
-impl RawRecord {
-    /// Adds the client, method, path and status if the text is a line of an access log.
-    pub(crate) fn add_access_fields(&mut self) {
-        let Some(line) = AccessLine::parse(self.text.as_bytes()) else { return };
-        let (method, path) = line.method_and_path().unzip();
-        let values = [("client", line.client()), ("method", method), ("path", path), ("status", Some(line.status))];
-        self.fields.extend(values.into_iter().filter_map(|(name, value)| {
-            let value =
-                std::str::from_utf8(value.filter(|value| (1..=VALUE_BYTES_MAX).contains(&value.len()))?).ok()?;
-            Some((SharedText::from_static(name), SharedText::within(self.text.buffer(), value)))
-        }));
-    }
+/// Returns the client, method, path and status if the text is a line of an access log.
+pub fn access_fields(text: &SharedText) -> TextPairs {
+    let Some(line) = AccessLine::parse(text.as_bytes()) else { return Vec::new() };
+    let (method, path) = line.method_and_path().unzip();
+    let values = [("client", line.client()), ("method", method), ("path", path), ("status", Some(line.status))];
+    let fields = values.into_iter().filter_map(|(name, value)| {
+        let value = std::str::from_utf8(value.filter(|value| (1..=VALUE_BYTES_MAX).contains(&value.len()))?).ok()?;
+        Some((SharedText::from_static(name), SharedText::within(text.buffer(), value)))
+    });
+    fields.collect()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Detects a record's log level: from a field, else from a label, else from a marker in the line.
 
-mod access;
+pub(super) mod access;
 mod fields;
 mod line;
 

@@ -4,7 +4,7 @@ mod text;
 mod value;
 
 use memchr::memmem::Finder;
-use millpond_base::label::Labels;
+use millpond_base::label::{Labels, Spelling};
 use millpond_block::BlockError;
 use millpond_block::long_ids::LongIdKeys;
 use millpond_block::records::RecordReader;
@@ -17,7 +17,7 @@ use super::layout::LayoutCache;
 use crate::ast::PipelineStage;
 use crate::error::QueryError;
 use crate::overview::word_pattern::WordPattern;
-use crate::search::{SearchExpr, parse};
+use crate::search::{SearchExpr, parse_as};
 use text::TextTerm;
 use value::ValueTerm;
 
@@ -47,15 +47,15 @@ struct SearchedChunk<'a> {
 
 impl CompiledSearch {
     /// Compiles the searches among `stages`, if there are any.
-    pub(super) fn new(stages: &[PipelineStage]) -> Result<Option<Self>, QueryError> {
+    pub(super) fn new(stages: &[PipelineStage], spelling: Spelling) -> Result<Option<Self>, QueryError> {
         let texts =
             stages.iter().filter_map(|stage| if let PipelineStage::Search(text) = stage { Some(text) } else { None });
-        let searches: Vec<SearchExpr> = texts.map(|text| parse(text)).collect::<Result<_, _>>()?;
+        let searches: Vec<SearchExpr> = texts.map(|text| parse_as(text, spelling)).collect::<Result<_, _>>()?;
         if searches.is_empty() {
             return Ok(None);
         }
         let mut names = Vec::new();
-        let root = Term::new(SearchExpr::All(searches), &mut names);
+        let root = Term::new(SearchExpr::All(searches), spelling, &mut names);
         names.sort_unstable();
         names.dedup();
         Ok(Some(Self { root, names }))
@@ -84,18 +84,18 @@ impl CompiledSearch {
 }
 
 impl Term {
-    fn new(expr: SearchExpr, names: &mut Vec<String>) -> Self {
+    fn new(expr: SearchExpr, spelling: Spelling, names: &mut Vec<String>) -> Self {
         let mut cheapest_first = |items: Vec<SearchExpr>| {
-            let mut terms: Vec<Self> = items.into_iter().map(|item| Self::new(item, names)).collect();
+            let mut terms: Vec<Self> = items.into_iter().map(|item| Self::new(item, spelling, names)).collect();
             terms.sort_by_key(Self::cost);
             terms
         };
         match expr {
             SearchExpr::All(items) => Self::All(cheapest_first(items)),
             SearchExpr::Any(items) => Self::Any(cheapest_first(items)),
-            SearchExpr::Not(inner) => Self::Not(Box::new(Self::new(*inner, names))),
+            SearchExpr::Not(inner) => Self::Not(Box::new(Self::new(*inner, spelling, names))),
             SearchExpr::Text(parts) => Self::Text(Box::new(TextTerm::new(&parts))),
-            SearchExpr::Pattern(text) => Self::Pattern(Box::new(WordPattern::new(&text))),
+            SearchExpr::Pattern(text) => Self::Pattern(Box::new(WordPattern::new(&text, spelling))),
             SearchExpr::Value { name, test, or_text } => {
                 names.extend([name.as_str()].into_iter().chain(unextracted(&name)).map(str::to_owned));
                 Self::Value(Box::new(ValueTerm::new(name, test, or_text)))

@@ -1,7 +1,7 @@
 //! Terms that test the value of a name, which is a stream label, a field or a key in the line. Lines are read only for rows that have
 //! neither label nor field, and parsed only if they mention the name.
 
-use millpond_base::label::Labels;
+use millpond_base::label::{Labels, label_name};
 use millpond_block::ids::IdBloomKeys;
 use millpond_block::long_ids::LongIdKeys;
 use millpond_block::selection::RowSelection;
@@ -25,6 +25,8 @@ enum CompiledTest {
 
 pub(super) struct ValueTerm {
     name: String,
+    /// For a name beyond ASCII, the name of a stream label made from it, or of a field that a pipeline of 0.2.0 extracted.
+    ascii_name: Option<String>,
     test: CompiledTest,
     or_text: Option<TextTerm>,
     /// A line that has the name as a key contains one of these.
@@ -77,6 +79,7 @@ impl ValueTerm {
             or_text: or_text.map(|text| TextTerm::new(&[text])),
             ids: IdBloomKeys::in_any_case(contained.as_bytes()),
             long_ids: LongIdKeys::of(contained.as_bytes()),
+            ascii_name: (!name.is_ascii()).then(|| label_name(&name).into_owned()),
             name,
             test,
             values,
@@ -92,6 +95,7 @@ impl ValueTerm {
         // No filter rules out text in part of a field.
         self.ids.is_empty()
             || self.or_text.is_some()
+            || self.ascii_name.is_some()
             || chunk.any_stream(&|labels| self.verdict(labels) == Some(true))
             || self.may_be_in_fields(chunk)
             || self.may_be_in_lines(chunk)
@@ -122,6 +126,19 @@ impl ValueTerm {
             missing = missing.without(&labelled.without(&undecided));
         }
         self.decide_by_name(&self.name, chunk, rows, &mut missing)?;
+        if let Some(name) = self.ascii_name.as_ref().filter(|_| !missing.is_empty()) {
+            let mut mapper = TestMapper { test: &self.test, exceptions: None };
+            decide(rows, &mut missing, |list, verdicts| {
+                records.map_field(list, &|field| field == name, &mut mapper, verdicts)?;
+                let mut verdicts = verdicts.iter_mut();
+                for (stream, run) in records.by_stream(&RowSelection::of_rows(list)) {
+                    let of_label =
+                        records.streams()[stream as usize].labels.get(name).and_then(|value| mapper.text(value));
+                    verdicts.by_ref().take(run.len()).for_each(|verdict| *verdict = of_label.or(*verdict));
+                }
+                Ok(())
+            })?;
+        }
         self.or_text.iter().try_for_each(|text| remove(&mut missing, |hits| text.retain(chunk, hits)))?;
         *rows = rows.without(&missing);
         Ok(())
@@ -142,7 +159,8 @@ impl ValueTerm {
             let mut mapper = TestMapper { test: &self.test, exceptions };
             decide(rows, missing, |list, verdicts| records.map_field(list, &is_wanted, &mut mapper, verdicts))?;
         }
-        if !missing.is_empty() && name == self.name && !self.may_be_in_lines(chunk.filters) {
+        if !missing.is_empty() && name == self.name && self.ascii_name.is_none() && !self.may_be_in_lines(chunk.filters)
+        {
             // No key passes, so keys matter only for the rows that have the text instead.
             let mut failing = missing.clone();
             self.or_text.iter().try_for_each(|text| remove(&mut failing, |hits| text.retain(chunk, hits)))?;

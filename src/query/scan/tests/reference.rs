@@ -157,8 +157,10 @@ pub(super) fn matrix(outcome: ResultData) -> Vec<(Labels, Vec<(u32, f64)>)> {
 }
 
 pub(super) fn all_labels(record: &ResultRecord) -> Labels {
-    let fields =
-        record.metadata.iter().map(|(name, value)| (visible_name(&record.labels, name).into(), value.as_str().into()));
+    let fields = record
+        .metadata
+        .iter()
+        .map(|(name, value)| (visible_name(&record.labels, name, Spelling::Ascii).into(), value.as_str().into()));
     let labels = record.labels.iter().map(|(name, value)| (name.into(), value.into()));
     Labels::new::<Box<str>, Box<str>>(labels.chain(fields))
 }

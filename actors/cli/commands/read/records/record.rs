@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use millpond_core::label::field_name;
 use millpond_core::level::LEVEL_FIELD;
+use millpond_core::query::pipeline::is_key_of;
 use serde::Deserialize;
 
 /// A record's place in the order of all records. Its text is a cursor.
@@ -58,9 +60,13 @@ impl Record {
 
     /// Looks up a name as a search does: in the labels, the fields, and then the line. `http.method` finds `http_method`.
     pub(super) fn value(&self, name: &str) -> Option<&str> {
-        let normalized = millpond_core::label::label_name(name);
-        let sources = [&self.labels, &self.fields, &self.keys];
-        sources.into_iter().find_map(|source| source.get(name).or_else(|| source.get(&*normalized))).map(String::as_str)
+        let (normalized, sources) = (field_name(name), [&self.labels, &self.fields, &self.keys]);
+        let found = sources.into_iter().find_map(|source| {
+            source
+                .get(name)
+                .or_else(|| source.iter().find(|(key, _)| is_key_of(key, &normalized)).map(|(_, value)| value))
+        });
+        found.map(String::as_str)
     }
 }
 
