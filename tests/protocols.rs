@@ -11,6 +11,7 @@
 
 mod encodings;
 mod heartbeat;
+mod languages;
 mod normalization;
 mod record_loss;
 mod rejections;

@@ -4,8 +4,10 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
+use clap::error::ErrorKind;
 use clap::{Args as ClapArgs, ValueEnum};
 use millpond_core::limits::STATS_GROUPS;
+use millpond_core::query::search::page::EXCEL_PREFIX;
 use millpond_core::query::search::stats::{StatsRow, StatsTable};
 use millpond_core::time::to_rfc3339;
 
@@ -60,6 +62,9 @@ pub(crate) struct Args {
     /// Shorthand for --output json
     #[arg(long)]
     json: bool,
+    /// With --output csv, start with a byte order mark, without which Excel garbles text beyond ASCII
+    #[arg(long)]
+    excel: bool,
     /// Do not use a pager
     #[arg(long)]
     no_pager: bool,
@@ -73,7 +78,7 @@ pub(crate) struct Args {
     nodes: TenantScopedNodesArgs,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Output {
     Table,
     Csv,
@@ -81,6 +86,9 @@ enum Output {
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    if args.excel && args.output != Output::Csv {
+        clap::Error::raw(ErrorKind::ArgumentConflict, "--excel needs --output csv\n").exit();
+    }
     let filter = RecordFilter::detect(words::join(&args.words).unwrap_or_else(|error| error.exit()));
     let range = args.range.bounds().unwrap_or_else(|error| error.exit());
     let [start, end] = [range.0, range.1].map(|time| to_rfc3339(time).to_string());
@@ -106,7 +114,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let (screen, mut text) = (OutputTerminal::stdout(), Vec::new());
     match if args.json { Output::Json } else { args.output } {
         Output::Table => table(&stats).write(&mut text, screen.paint)?,
-        Output::Csv if !screen.paint.terminal => text = stats.to_csv().into(),
+        Output::Csv if !screen.paint.terminal => {
+            text = [if args.excel { EXCEL_PREFIX } else { "" }, &stats.to_csv()].concat().into()
+        }
         Output::Csv => stats.to_csv().lines().try_for_each(|line| writeln!(text, "{}", screen.paint.sanitize(line)))?,
         Output::Json => writeln!(text, "{}", screen.paint.sanitize(&String::from_utf8_lossy(&body)))?,
     }

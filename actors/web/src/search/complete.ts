@@ -43,7 +43,7 @@ function precedingMatchers(inside: Token[]): string {
 
 function plainCompletion(text: string, caret: number): Completion | undefined {
   const before = text.slice(0, caret);
-  const [, name, typed = ""] = /(?:^|[\s(])-?(?:([A-Za-z_][\w.]*):)?([^\s"():=<>*]*)$/.exec(before) ?? [];
+  const [, name, typed = ""] = /(?:^|[\s(])-?(?:([\p{L}_][\w.\p{L}]*):)?([^\s"():=<>*]*)$/u.exec(before) ?? [];
   const isQuoted = before.replace(/\\./g, "").split('"').length % 2 === 0;
   if (isQuoted || /^[^\s)]/.test(text.slice(caret)) || (!name && typed.length < 2)) return undefined;
   const span = { from: caret - typed.length, to: caret, typed };
@@ -64,7 +64,7 @@ function logqlCompletion(query: string, caret: number): Completion | undefined {
   const last = before.at(-1);
   const inString = last?.kind === "string" && /^"(?:[^"\\]|\\.)*$/.test(last.text);
   const partial = last?.to === caret && (last.kind === "word" || inString) ? before.pop() : undefined;
-  const rest = (inString ? /^[^",}\n]*"/ : /^\w*/).exec(query.slice(caret))?.[0] ?? "";
+  const rest = (inString ? /^[^",}\n]*"/ : /^[\w\p{L}]*/u).exec(query.slice(caret))?.[0] ?? "";
   const span = { from: partial?.from ?? caret, to: caret + rest.length, typed: partial?.text.replace(/^"/, "") ?? "" };
   const [previous, after] = [before.at(-1)?.text ?? "(", query.slice(span.to)];
   const brace = before.findLastIndex(({ text }) => text === "{" || text === "}");

@@ -8,9 +8,12 @@ import { directionOf, PAGE_MAX, type Result, type SearchRequest } from "./record
 export const FORMATS = {
   ndjson: { extension: "ndjson", type: "application/x-ndjson" },
   csv: { extension: "csv", type: "text/csv" },
+  excel: { extension: "csv", type: "text/csv" },
   text: { extension: "log", type: "text/plain" },
 };
 export type Format = keyof typeof FORMATS;
+/** Excel reads a CSV file as UTF-8 only if it starts with this byte order mark. */
+export const EXCEL_PREFIX = "\ufeff";
 
 /** The waits between the attempts at one page. Together they outlast an election or a node's restart. */
 const RETRY_MS = [250, 1000, 2000, 4000, 8000];
@@ -112,7 +115,8 @@ export class Download extends Store<Progress> {
 
   private async fetchPage(timeoutMs: number): Promise<void> {
     const [began, signal] = [Date.now(), AbortSignal.any([this.request.signal, AbortSignal.timeout(timeoutMs)])];
-    const { search, format, cursor } = this;
+    const { search, cursor } = this;
+    const format = this.format === "excel" ? "csv" : this.format;
     const columns = (format === "csv" && this.columns.join(",")) || undefined;
     const parameters = { format, columns, cursor, limit: PAGE_MAX, direction: directionOf(search) };
     const response = await searchResponse("", search, parameters, signal);
@@ -135,7 +139,8 @@ export class Download extends Store<Progress> {
   }
 
   private save(): void {
-    saveFile(new Blob(this.pages.splice(0), { type: FORMATS[this.format].type }), this.name);
+    const prefix = this.format === "excel" ? EXCEL_PREFIX : "";
+    saveFile(new Blob([prefix, ...this.pages.splice(0)], { type: FORMATS[this.format].type }), this.name);
     this.update({ status: "saved" });
     this.cancel();
   }

@@ -20,7 +20,7 @@ interface EditorProps {
 
 /** Splits a plain search into words, for colours and the error mark only. The node parses it. */
 const plainTokens = (text: string) =>
-  [...text.matchAll(/(?<word>[@\w.]+:(?!\/\/))|(?<string>"(?:[^"\\]|\\.)*"?)|[\w.]+|[^]/gu)].map(
+  [...text.matchAll(/(?<word>[@\w.\p{L}]+:(?!\/\/))|(?<string>"(?:[^"\\]|\\.)*"?)|[\w.\p{L}]+|[^]/gu)].map(
     ({ 0: text, index: from, groups }) => ({
       kind: groups?.word ? "word" : groups?.string ? "string" : "text",
       text,

@@ -20,6 +20,7 @@ export function ExportButton({ search }: { search: SearchRequest }) {
   const choices: [Format, string, string][] = [
     ["ndjson", "NDJSON", "one JSON object per record, with all fields"],
     ["csv", "CSV", `time, tenant, service, level, line, ${columns.join(", ") || "labels, fields"}`],
+    ["excel", "Excel", "the same, marked as UTF-8"],
     ["text", "Text", "only the lines"],
   ];
   const start = (format: Format) =>

@@ -24,8 +24,8 @@ function formatStep(step: bigint): string {
   return `${step / MS / size}${unit}`;
 }
 
-/** Names come from the URL and go into a query, so they must be valid label names. */
-const asName = (text: string) => text.replace(/[^\w:]/g, "_");
+/** Names come from the URL and go into a query, so they must be valid names. */
+const asName = (text: string) => text.replace(/[^\w:\xa0-\u{10ffff}]|[\s，。；：！？“”]/gu, "_");
 
 interface ChoiceProps {
   label: string;

@@ -8,7 +8,7 @@ export interface Token {
 }
 
 const TOKEN =
-  /(?<space>\s+)|(?<comment>#.*)|(?<string>"(?:[^"\\\n]|\\.)*"?|`[^`]*`?)|(?<number>\d[\w.µ]*)|(?<word>[A-Za-z_:][\w:]*)|(?<operator>[|!][=~>]|=~|[=<>]=|[^])/gu;
+  /(?<space>\s+)|(?<comment>#.*)|(?<string>"(?:[^"\\\n]|\\.)*"?|`[^`]*`?)|(?<number>\d[\w.µ]*)|(?<word>(?:[\w:]|[^\0-\x9f\s，。；：！？“”])+)|(?<operator>[|!][=~>]|=~|[=<>]=|[^])/gu;
 
 /** Splits any text into tokens that cover every character. */
 export function tokens(text: string): Token[] {

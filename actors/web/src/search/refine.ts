@@ -44,7 +44,7 @@ export function withPattern({ text, plain }: Typed, pattern: string, include: bo
   const selector = all.find((token) => token.text === "}");
   // Only `|>` sees a rewritten line. Its placeholder spans words, so it can match more lines than the pattern counts.
   if (!selector || all.some((token) => REWRITES_LINE.includes(token.text)))
-    return withStage(text, `${include ? "|>" : "!>"} ${quote(pattern.replace(/<[#*]>/g, "<_>"))}`);
+    return withStage(text, `${include ? "|>" : "!>"} ${quote(pattern.replace(/(?:<[#*_]>)+/g, "<_>"))}`);
   return `${text.slice(0, selector.to)} | search ${quote(withTerm("", term, include))}${text.slice(selector.to)}`;
 }
 

@@ -9,7 +9,7 @@ import { useStore } from "../store";
 import { formatTime } from "../time";
 import { ErrorMessage } from "../ui/notice";
 import { useRequest } from "../ui/request";
-import { saveFile } from "./download";
+import { EXCEL_PREFIX, saveFile } from "./download";
 import { UNGROUPED } from "./grouping";
 import type { ResultProps } from "./records";
 import { brief } from "./text";
@@ -73,9 +73,9 @@ export function Stats({ search }: ResultProps) {
     [search, JSON.stringify(parameters)],
   );
   const [saveError, setSaveError] = useState<string>();
-  const save = (format: string) =>
+  const save = (format: string, prefix = "") =>
     searchResponse("stats", search, { ...parameters, format }, new AbortController().signal)
-      .then(async (response) => void saveFile(await response.blob(), `millpond-stats.${format}`))
+      .then(async (response) => void saveFile(new Blob([prefix, await response.blob()]), `millpond-stats.${format}`))
       .catch(messageOf)
       .then(setSaveError);
   const submit = (event: SubmitEvent) => {
@@ -112,6 +112,7 @@ export function Stats({ search }: ResultProps) {
               {value.rows.length > ROWS_SHOWN && `Save the table to get more than ${pluralize(ROWS_SHOWN, "row")}.`}
             </span>
             <button onClick={() => save("csv")}>Save CSV</button>
+            <button onClick={() => save("csv", EXCEL_PREFIX)}>Save for Excel</button>
             <button onClick={() => save("json")}>Save JSON</button>
           </div>
           <Rows table={value} />

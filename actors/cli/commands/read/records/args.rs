@@ -41,6 +41,9 @@ pub(crate) struct RecordArgs {
     /// With --output csv, give these comma-separated fields, labels or keys a column each
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(super) columns: Vec<String>,
+    /// With --output csv, start with a byte order mark, without which Excel garbles text beyond ASCII
+    #[arg(long)]
+    pub(super) excel: bool,
     /// Print only the text of each line
     #[arg(long)]
     pub(crate) raw: bool,
@@ -102,6 +105,8 @@ impl RecordArgs {
             "--fields needs lines or a table; JSON has all fields, and CSV takes --columns"
         } else if !self.columns.is_empty() && output != RecordOutput::Csv {
             "--columns needs --output csv; to show fields after each line, use --fields"
+        } else if self.excel && output != RecordOutput::Csv {
+            "--excel needs --output csv"
         } else if self.partial && output.export_format().is_some() {
             "an export cannot be partial; remove --partial, or use --raw with --limit all"
         } else {

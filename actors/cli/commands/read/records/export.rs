@@ -6,8 +6,10 @@ use std::time::Duration;
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use millpond_actors::runtime::timestamp;
+use millpond_core::query::search::page::EXCEL_PREFIX;
 use serde_json::json;
 
+use super::args::RecordArgs;
 use super::pages::Pages;
 use crate::cluster::query::QueryClient;
 use crate::commands::TextStyle;
@@ -20,18 +22,20 @@ pub(super) async fn export(
     client: &mut QueryClient,
     pages: &mut Pages,
     format: &str,
-    columns: &[String],
+    args: &RecordArgs,
     out: &mut impl Write,
     written: &mut u64,
 ) -> Result<()> {
-    let (columns, progress, paint) = (columns.join(","), progress(), TextStyle::stdout());
+    let (columns, progress, paint) = (args.columns.join(","), progress(), TextStyle::stdout());
     let mut parameters = vec![("format", format)];
     parameters.extend((!columns.is_empty()).then_some(("columns", columns.as_str())));
+    let mut prefix = if args.excel { EXCEL_PREFIX } else { "" };
     while let Some(page) = pages.next_raw(client, &parameters).await? {
         if paint.terminal {
             let text = String::from_utf8_lossy(&page.body);
             text.lines().try_for_each(|line| writeln!(out, "{}", paint.sanitize(line)))?;
         } else {
+            out.write_all(std::mem::take(&mut prefix).as_bytes())?;
             out.write_all(&page.body)?;
         }
         out.flush()?;

@@ -64,7 +64,7 @@ pub(crate) async fn print(
     let context = args.context().map(|options| ContextPrinter::new(options, &request));
     let (mut pages, mut printed) = (Pages::new(request), 0);
     let outcome = match (output.export_format(), context) {
-        (Some(format), _) => export::export(client, &mut pages, format, &args.columns, &mut out, &mut printed).await,
+        (Some(format), _) => export::export(client, &mut pages, format, args, &mut out, &mut printed).await,
         (None, _) if output == RecordOutput::LokiJson => {
             export::write_loki_response(client, &mut pages, &mut out, &mut printed).await
         }
