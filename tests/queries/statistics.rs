@@ -100,9 +100,10 @@ async fn three_nodes_rank_and_count_more_series_than_fit_in_a_query() {
     for found in join_all([1, 2, 3].map(|node| stats_on(&world, node, "--measure distinct(user)"))).await {
         assert_eq!(found, ("distinct(user)|40000|".to_owned(), String::new()));
     }
+    let passes = metric(&world, 1, "millpond_query_extra_passes_total").await;
     let (top, notes) = stats(&world, "--by user --measure sum(ms),count --limit 1").await;
     assert_eq!(top, format!("user,sum(ms),count|{},39999,1|", user(39_999)), "{notes}");
-    assert!(metric(&world, 1, "millpond_query_extra_passes_total").await >= 4);
+    assert!(metric(&world, 1, "millpond_query_extra_passes_total").await > passes);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
