@@ -115,9 +115,9 @@ pub(super) struct FilterReader<'a> {
 impl<'a> FilterReader<'a> {
     /// Locates a filter in a block of `end` bytes. Returns `None` if the block does not have it.
     pub(super) fn open(block: &'a dyn BlockReadAt, end: usize, kind: FilterKind) -> Result<Option<Self>, BlockError> {
-        let mut counts = [[0; 4]; 2];
-        block.read_at(end.checked_sub(8).ok_or_else(corrupt)?, counts.as_flattened_mut())?;
-        let [values, last] = counts.map(u32::from_le_bytes);
+        let mut counts = [0; 8];
+        block.read_ending(Some(end).filter(|end| *end >= counts.len()).ok_or_else(corrupt)?, &mut counts)?;
+        let [values, last] = [0, 1].map(|word| u32::from_le_bytes(counts.as_chunks().0[word]));
         let (ids, has_values) = ((last & !HAS_VALUES) as usize, last & HAS_VALUES != 0);
         let (buckets, following) = match kind {
             FilterKind::Ids => (ids, 0),

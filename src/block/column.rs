@@ -446,7 +446,18 @@ pub(super) fn read_deltas(bytes: &[u8], rows: usize) -> Option<Vec<i64>> {
     let mut reader = ColumnByteCursor(bytes);
     let mut out = Vec::with_capacity(rows);
     let mut last = 0_i64;
-    for _ in 0..rows {
+    while out.len() < rows {
+        // Most deltas take one byte.
+        if let Some((small, rest)) = reader.0.split_first_chunk::<16>().filter(|(small, _)| small.is_ascii())
+            && out.len() + small.len() <= rows
+        {
+            out.extend(small.map(|delta| {
+                last = last.wrapping_add(unzigzag(delta.into()));
+                last
+            }));
+            reader.0 = rest;
+            continue;
+        }
         last = last.wrapping_add(reader.signed()?);
         out.push(last);
     }

@@ -325,6 +325,10 @@ impl FieldsReader {
         self.block.header.rows as usize
     }
 
+    pub(super) fn has_one_schema(&self) -> bool {
+        self.schemas.len() == 1
+    }
+
     /// Returns each row's schema (list of field names) and its position among the rows with that schema.
     pub(super) fn grouping(&self) -> Result<&RowToGroupMap, BlockError> {
         get_or_try_init(&self.grouping, || {
@@ -353,7 +357,7 @@ impl FieldsReader {
             results.clear();
             columns.map(&schema.encodings[field].open(&self.values, schema.rows)?, ranks, mapper, results)
         };
-        if self.schemas.len() == 1 {
+        if self.has_one_schema() {
             return map(0, rows, out);
         }
         self.grouping()?.partition(rows).scatter(out, map)
@@ -370,7 +374,7 @@ impl FieldsReader {
         let FieldSearch { needles, may_be_whole, ignored: (ignored_name, ignored_value) } = search;
         let texts = self.values.texts_with(needles)?;
         let has_hex =
-            || self.schemas.iter().flat_map(|schema| &schema.encodings).any(|encoding| encoding.has_digits(true));
+            || self.schemas.iter().flat_map(|schema| &schema.encodings).any(|encoding| encoding.hex_digits() > 0);
         // A search string that is no whole value can only be in a longer one.
         let hex = needles.digits.hex.map(|len| len + usize::from(has_hex() && !may_be_whole()));
         let hint = ValueSearchHint::Contains(text::NumericSearchHints { hex, ..needles.digits });
@@ -441,7 +445,7 @@ impl FieldsReader {
 
     /// Decodes the metadata of the selected rows.
     pub(super) fn read(&self, rows: &RowSelection) -> Result<RowMetadata, BlockError> {
-        let kinds = self.grouping()?;
+        let kinds = (!self.has_one_schema()).then(|| self.grouping()).transpose()?;
         let mut open: Vec<Option<Vec<FieldValues<'_>>>> = self.schemas.iter().map(|_| None).collect();
         let (mut out, mut values) = (RowMetadata { names: self.names.clone(), ..RowMetadata::default() }, Vec::new());
         let (are_many, mut pool) = (rows.len() * FEW_VALUES >= self.rows(), Vec::new());
@@ -451,7 +455,7 @@ impl FieldsReader {
         out.ends.reserve(rows.len());
         out.fields.reserve(rows.len() * self.schemas.iter().map(|form| form.names.len()).min().unwrap_or(0));
         for row in rows.iter() {
-            let (number, rank) = (kinds.group(row), kinds.rank(row));
+            let (number, rank) = kinds.map_or((0, row), |kinds| (kinds.group(row), kinds.rank(row)));
             let form = &self.schemas[number];
             let fields = match &mut open[number] {
                 Some(fields) => fields,

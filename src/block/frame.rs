@@ -294,6 +294,11 @@ pub trait BlockReadAt: Send + Sync + fmt::Debug {
     /// `BlockError::Truncated` if the range extends past the block, and `BlockError::Storage` if the disk read fails.
     fn read_at(&self, at: usize, into: &mut [u8]) -> Result<(), BlockError>;
 
+    /// Reads the last bytes of a block of `end` bytes, which locate its Bloom filters. An implementation may remember them.
+    fn read_ending(&self, end: usize, into: &mut [u8; 8]) -> Result<(), BlockError> {
+        self.read_at(end.saturating_sub(into.len()), into)
+    }
+
     /// Returns the decompressed content of the frame at offset `at` of the block. `load` reads, verifies and decompresses it. An
     /// implementation may return the result of an earlier call instead.
     fn frame(&self, at: usize, load: &dyn Fn() -> Result<Bytes, BlockError>) -> Result<Bytes, BlockError> {

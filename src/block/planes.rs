@@ -140,15 +140,22 @@ impl<'a> BytePlaneIntegers<'a> {
 
     /// Returns each integer plus `least`.
     pub(super) fn floats(&self, least: f64) -> Vec<f64> {
-        // Only the conversion from `i32` is vectorized on every CPU, and only in a loop of its own.
-        let join = |a: &u8, b: &u8, c: &u8| i32::from(*a) | i32::from(*b) << 8 | i32::from(*c) << 16;
-        let integers: Vec<i32> = match self.planes[..usize::from(self.bytes)] {
-            [a] => a.iter().map(|a| join(a, &0, &0)).collect(),
-            [a, b] => a.iter().zip(b).map(|(a, b)| join(a, b, &0)).collect(),
-            [a, b, c] => a.iter().zip(b).zip(c).map(|((a, b), c)| join(a, b, c)).collect(),
-            _ => return self.all().into_iter().map(|number| least + number as f64).collect(),
-        };
-        integers.iter().map(|number| least + f64::from(*number)).collect()
+        const AT_ONCE: usize = 256;
+        if self.bytes > 3 {
+            return self.all().into_iter().map(|number| least + number as f64).collect();
+        }
+        let (mut floats, mut low, mut whole) = (Vec::with_capacity(self.count), [0; AT_ONCE], [0; AT_ONCE]);
+        for start in (0..self.count).step_by(AT_ONCE) {
+            let len = AT_ONCE.min(self.count - start);
+            let [a, b, c] = [0, 1, 2].map(|plane| self.planes[plane].get(start..start + len).unwrap_or(&[0; AT_ONCE]));
+            // Every CPU can vectorize these loops, because each only doubles the width, and the conversion is from `i32`.
+            low.iter_mut().zip(a.iter().zip(b)).for_each(|(low, (a, b))| *low = u16::from(*a) | u16::from(*b) << 8);
+            for (whole, (low, c)) in whole.iter_mut().zip(low.iter().zip(c)) {
+                *whole = i32::from(*low) | i32::from(*c) << 16;
+            }
+            floats.extend(whole[..len].iter().map(|number| least + f64::from(*number)));
+        }
+        floats
     }
 
     /// Calls `met` with each integer in `range`. Has fast paths for integers of up to five bytes, which covers most columns.
@@ -210,6 +217,7 @@ mod tests {
             prop_assert_eq!(planes.compressible.len() + planes.incompressible.len(), 3 * before + (packed + noise) * values.len());
             let read = layout.read(&planes.compressible[before..], &planes.incompressible[2 * before..], values.len()).unwrap();
             prop_assert_eq!(read.all(), values.clone());
+            prop_assert_eq!(read.floats(7.0), Vec::from_iter(values.iter().map(|value| 7.0 + *value as f64)));
             for wanted in values.iter().copied().chain([0, 1, u64::MAX]) {
                 let mut found = Vec::new();
                 read.positions_of(wanted, |at| found.push(at));

@@ -140,8 +140,8 @@ impl RecordReader {
                 let offsets: Vec<u64> =
                     self.deltas(Column::Offsets, "offsets")?.into_iter().map(i64::cast_unsigned).collect();
                 let header = &self.block.header;
-                let span = offsets.iter().min().zip(offsets.iter().max());
-                if span == Some((&header.first_offset, &header.last_offset)) { Ok(offsets) } else { Err(malformed) }
+                let span = offsets.iter().fold((u64::MAX, 0), |(low, high), at| (low.min(*at), high.max(*at)));
+                if span == (header.first_offset, header.last_offset) { Ok(offsets) } else { Err(malformed) }
             }
         });
         offsets.map(Vec::as_slice)
@@ -282,7 +282,7 @@ impl RecordReader {
     }
 
     /// Maps the last field for which `is_wanted` is true in each of `rows`, which must ascend. `out` has one item per row, and is left
-    /// unchanged for rows without such a field.
+    /// unchanged for rows without such a field. If it is empty, those get the result for the empty value.
     pub fn map_field<M: ValueMapper>(
         &self,
         rows: &[u32],
@@ -290,12 +290,23 @@ impl RecordReader {
         mapper: &mut M,
         out: &mut Vec<M::Output>,
     ) -> Result<(), BlockError> {
-        assert_eq!(rows.len(), out.len(), "every row has a result");
-        match self.metadata()? {
+        assert!(out.is_empty() || out.len() == rows.len(), "every row has a result");
+        let fill = |mapper: &mut M, out: &mut Vec<M::Output>| {
+            if out.is_empty() {
+                out.resize(rows.len(), mapper.text(""));
+            }
+        };
+        let metadata = self.metadata()?;
+        // With one schema, either all results are replaced or none.
+        if !matches!(metadata, MetadataColumns::Schemas(fields) if fields.has_one_schema()) {
+            fill(mapper, out);
+        }
+        match metadata {
             MetadataColumns::None => {}
             MetadataColumns::Schemas(fields) => fields.map(rows, is_wanted, mapper, out)?,
             MetadataColumns::Rows(metadata) => metadata.map(rows, is_wanted, mapper, out),
         }
+        fill(mapper, out);
         Ok(())
     }
 

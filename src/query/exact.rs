@@ -33,6 +33,21 @@ fn two_sum(a: f64, b: f64) -> (f64, f64) {
     (sum, (a - (sum - of_b)) + (b - of_b))
 }
 
+/// Returns the sum of up to `SPLIT_CHUNK` numbers if all are integers from 0 to 2^40, as sizes and counts are.
+#[inline]
+fn sum_of_small_integers(numbers: &[f64]) -> Option<f64> {
+    // Adding this rounds a number to an integer, which is then the low bits of the result.
+    const SHIFT: f64 = (3_u64 << 51) as f64;
+    let add = |(sum, stray): (u64, u64), number: &f64| {
+        let integer = (number + SHIFT).to_bits().wrapping_sub(SHIFT.to_bits());
+        (sum.wrapping_add(integer), stray | (number + SHIFT - SHIFT).to_bits() ^ number.to_bits() | integer >> 40)
+    };
+    // A column of decimals mostly fails at its first number.
+    let (sum, stray) =
+        numbers.first().filter(|first| add((0, 0), first).1 == 0).map(|_| numbers.iter().fold((0, 0), add))?;
+    (stray == 0).then_some(sum as f64)
+}
+
 impl ExactSum {
     #[inline]
     pub fn add(&mut self, number: f64) {
@@ -42,10 +57,14 @@ impl ExactSum {
     /// Adds all numbers, with the same result as adding each.
     ///
     /// Each pass splits off the bits of all numbers down to a common position, high enough that those parts sum without rounding in any
-    /// order (Rump, Ogita and Oishi, "Accurate Floating-Point Summation", 2008). Integers take one pass and typical decimals two.
+    /// order (Rump, Ogita and Oishi, "Accurate Floating-Point Summation", 2008). Typical decimals take two passes.
     pub fn add_all(&mut self, numbers: &[f64]) {
         let mut buffer = [0.0; SPLIT_CHUNK];
         for chunk in numbers.chunks(SPLIT_CHUNK) {
+            if let Some(sum) = sum_of_small_integers(chunk) {
+                self.add(sum);
+                continue;
+            }
             let rest = &mut buffer[..chunk.len().next_multiple_of(LANES)];
             rest[..chunk.len()].copy_from_slice(chunk);
             rest[chunk.len()..].fill(0.0);
@@ -305,10 +324,12 @@ mod tests {
         }
 
         #[test]
-        fn a_sum_of_integers_is_exact(numbers in prop::collection::vec(any::<i32>(), 0..50)) {
-            let whole: i64 = numbers.iter().map(|number| i64::from(*number)).sum();
-            let floats: Vec<f64> = numbers.iter().map(|number| f64::from(*number)).collect();
-            prop_assert_eq!(sum(&floats).value(), whole as f64);
+        fn a_sum_of_integers_is_exact(
+            numbers in prop::collection::vec(prop_oneof![200 => 0_i64..1 << 40, 1 => -(1_i64 << 52)..1 << 52], 0..600),
+        ) {
+            let (floats, mut all) = (Vec::from_iter(numbers.iter().map(|number| *number as f64)), ExactSum::default());
+            all.add_all(&floats);
+            prop_assert_eq!([sum(&floats).value(), all.value()], [numbers.iter().sum::<i64>() as f64; 2]);
         }
     }
 }

@@ -27,6 +27,7 @@ mod writer;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -190,6 +191,7 @@ pub struct Segment {
     meta: SegmentMeta,
     streams: Arc<[Stream]>,
     blocks: Arc<[BlockIndexEntry]>,
+    endings: Arc<[AtomicU64]>,
 }
 
 impl Segment {
@@ -260,7 +262,8 @@ impl Segment {
         }
         let (streams, blocks) = decode_index(&index, at).ok_or_else(|| damaged("index"))?;
         let body = SegmentBody::Open(file);
-        Ok(Self { path: path.into(), body, meta: *meta, streams: streams.into(), blocks: blocks.into() })
+        let endings = blocks.iter().map(|_| AtomicU64::new(0)).collect();
+        Ok(Self { path: path.into(), body, meta: *meta, streams: streams.into(), blocks: blocks.into(), endings })
     }
 
     /// Opens the segment with these offsets without a manifest, verifies all its checksums, and derives its metadata from the file.
@@ -301,7 +304,8 @@ impl Segment {
     pub fn lost(shard: ShardId, meta: &SegmentMeta, why: &str) -> Self {
         let block = BlockIndexEntry { summary: meta.summary(), position: 0, len: 0, sum: 0, streams: [].into() };
         let path = format!("{}/{}", shard_dir(shard), meta.name()).into();
-        Self { path, body: SegmentBody::Lost(why.into()), meta: *meta, streams: [].into(), blocks: [block].into() }
+        let (body, endings) = (SegmentBody::Lost(why.into()), [AtomicU64::new(0)].into());
+        Self { path, body, meta: *meta, streams: [].into(), blocks: [block].into(), endings }
     }
 
     /// Returns whether this is a placeholder for an unreadable segment.
@@ -336,6 +340,11 @@ impl Segment {
     /// Returns the index entries of the blocks, in file order.
     pub fn blocks(&self) -> &[BlockIndexEntry] {
         &self.blocks
+    }
+
+    /// Returns the place where readers remember the last eight bytes of a block. It is 0 at first.
+    pub fn ending_of(&self, block: usize) -> &AtomicU64 {
+        &self.endings[block]
     }
 
     /// Returns the distinct streams of all blocks.
@@ -438,7 +447,7 @@ impl Segment {
     pub(crate) fn index_bytes(&self) -> usize {
         let blocks: usize =
             self.blocks.iter().map(|block| size_of_val(block) + size_of_val(&*block.streams) + 16).sum();
-        blocks + size_of_val(&*self.streams) + self.path.len()
+        blocks + size_of_val(&*self.endings) + size_of_val(&*self.streams) + self.path.len()
     }
 
     /// Returns whether the blocks cover exactly the offset range in the file's name.

@@ -41,7 +41,7 @@ const FEW_ENTRIES: usize = 4;
 /// A condition that every matching value satisfies, which lets a search compare integers without formatting them or skip them entirely.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) enum ValueSearchHint<'a> {
-    /// The value equals this string.
+    /// The value equals this string, at least in another ASCII case.
     Equals(&'a [u8]),
     /// The value ends with this string.
     EndsWith(&'a [u8]),
@@ -155,8 +155,15 @@ impl VariableValues<'_> {
             }
             Self::Texts(first, count, texts) => {
                 let texts = texts.stored.texts()?;
+                // A search may ignore case, which this bit holds.
+                let ending_of = |text: &[u8]| text.last_chunk::<2>().map(|ending| ending.map(|byte| byte | 0x20));
+                let ending = if let ValueSearchHint::Equals(text) = fits { ending_of(text) } else { None };
                 for at in 0..*count {
-                    let hit = hit(texts.get(first + at).ok_or_else(malformed)?);
+                    let text = texts.get(first + at).ok_or_else(malformed)?;
+                    if ending.is_some() && ending_of(text) != ending {
+                        continue;
+                    }
+                    let hit = hit(text);
                     if hit > MatchVerdict::No {
                         visit(at, hit);
                     }
@@ -318,7 +325,7 @@ impl ValuesReader {
                 continue;
             }
             let (shape, count) = shapes.get(variable)?;
-            if is_seen || number.is_some() && shape.has_digits(false) || shape.has_digits(true) {
+            if is_seen || number.is_some() && shape.has_integers() || shape.hex_digits() > 0 {
                 visit(
                     variable,
                     shape.find_hits(self, count, Some(&texts), ValueSearchHint::Contains(needles.digits), &hit)?,

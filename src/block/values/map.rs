@@ -61,6 +61,20 @@ pub trait ValueMapper {
     }
 }
 
+fn searched_exceptions<M: ValueMapper>(mapper: &M) -> Option<(&[String], M::Output)> {
+    mapper.exceptions().filter(|(wanted, _)| wanted.len() <= SEARCHED_VALUES_MAX)
+}
+
+struct IsOneOf<'a>(&'a [String]);
+
+impl ValueMapper for IsOneOf<'_> {
+    type Output = bool;
+
+    fn text(&mut self, value: &str) -> bool {
+        self.0.iter().any(|wanted| wanted == value)
+    }
+}
+
 /// Maps the values of several columns that one [`ValuesReader`] holds.
 pub(in super::super) struct ColumnMapper<'a> {
     stored: &'a ValuesReader,
@@ -216,6 +230,9 @@ impl<'a> ColumnMapper<'a> {
         mapper: &mut M,
         out: &mut Vec<M::Output>,
     ) -> Result<(), BlockError> {
+        if ranks.len() == both.indexes.len() && self.map_rare_exceptions(both, mapper, out)? {
+            return Ok(());
+        }
         let mut results = self.map_all(&both.entries, both.count, mapper)?;
         let is_rare = |rank: &&u32| usize::from(both.indexes[**rank as usize]) >= both.count;
         let rare: Vec<u32> = if ranks.len() == both.indexes.len() {
@@ -232,6 +249,26 @@ impl<'a> ColumnMapper<'a> {
             result
         }));
         Ok(())
+    }
+
+    /// Like [`Self::map_exceptions`], for a whole column. Returns false if an exception is one of its common values.
+    fn map_rare_exceptions<M: ValueMapper>(
+        &mut self,
+        both: &PartialDictionary<'_>,
+        mapper: &mut M,
+        out: &mut Vec<M::Output>,
+    ) -> Result<bool, BlockError> {
+        let Some((wanted, usual)) = searched_exceptions(mapper) else { return Ok(false) };
+        if self.map_all(&both.entries, both.count, &mut IsOneOf(wanted))?.contains(&true) {
+            return Ok(false);
+        }
+        let Some((_, candidates)) = self.candidates(&both.rest, both.rare.total(), wanted)? else { return Ok(false) };
+        let start = out.len();
+        out.resize(start + both.indexes.len(), usual);
+        for rank in candidates {
+            out[start + both.rare.position(rank)] = self.map_text(&both.rest, rank, mapper)?;
+        }
+        Ok(true)
     }
 
     /// Maps a whole column of numbers in one pass over its byte planes. Returns false, leaving `out` unchanged, if only some are requested
@@ -298,10 +335,7 @@ impl<'a> ColumnMapper<'a> {
         mapper: &mut M,
         out: &mut Vec<M::Output>,
     ) -> Result<bool, BlockError> {
-        let Some((wanted, usual)) = mapper.exceptions().filter(|(wanted, _)| wanted.len() <= SEARCHED_VALUES_MAX)
-        else {
-            return Ok(false);
-        };
+        let Some((wanted, usual)) = searched_exceptions(mapper) else { return Ok(false) };
         let Some((count, candidates)) = self.candidates(values, ranks.len(), wanted)? else { return Ok(false) };
         let mut results = vec![usual; count];
         for at in candidates {

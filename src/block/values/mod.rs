@@ -401,14 +401,13 @@ impl ValueEncoding {
         }
     }
 
-    /// Returns true if any values are hex-encoded (if `hex` is set) or integer-encoded (if not).
-    pub(super) fn has_digits(&self, hex: bool) -> bool {
+    /// Returns true if any values are encoded as integers.
+    pub(super) fn has_integers(&self) -> bool {
         match self {
-            Self::Numbers { .. } => !hex,
-            Self::Hex { .. } => hex,
-            Self::Dictionary { dictionary, .. } => dictionary.has_digits(hex),
-            Self::PartialDictionary { both, .. } => both.iter().any(|(_, shape)| shape.has_digits(hex)),
-            Self::Constant { .. } | Self::Decimals { .. } | Self::StoredStrings { .. } => false,
+            Self::Numbers { .. } => true,
+            Self::Dictionary { dictionary, .. } => dictionary.has_integers(),
+            Self::PartialDictionary { both, .. } => both.iter().any(|(_, shape)| shape.has_integers()),
+            Self::Constant { .. } | Self::Hex { .. } | Self::Decimals { .. } | Self::StoredStrings { .. } => false,
         }
     }
 }

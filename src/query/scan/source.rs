@@ -1,6 +1,7 @@
 //! The storage behind a chunk: a head batch or a segment block. Only the required parts of a block are read from disk.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use millpond_base::id::ShardId;
@@ -72,6 +73,17 @@ impl BlockReadAt for SegmentBlockRef {
             error if error.is_damage() => BlockError::Truncated { have: self.len(), need: at + into.len() },
             error => BlockError::Storage { what: error.to_string() },
         })
+    }
+
+    /// Every lookup in every block needs these bytes. If they are damaged, the checksum of a filter's bucket fails.
+    fn read_ending(&self, end: usize, into: &mut [u8; 8]) -> Result<(), BlockError> {
+        let known = self.segment.ending_of(self.block);
+        *into = known.load(Ordering::Relaxed).to_le_bytes();
+        if *into == [0; 8] {
+            self.read_at(end.saturating_sub(into.len()), into)?;
+            known.store(u64::from_le_bytes(*into), Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// A cached frame was verified when it was loaded, so a hit returns the right bytes even if the file has been damaged since.
