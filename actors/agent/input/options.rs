@@ -4,6 +4,7 @@ use std::path::Path;
 
 use millpond_base::time::{DateOrder, DefaultTimeZone, ParsedTime, TimeFormat, TimestampDefaults};
 use millpond_decode::normalize::{RawRecord, RecordNormalizer, SourceOptions};
+use millpond_decode::protocol::records_of_otlp_line;
 use millpond_decode::reader::{InputFormat, LegacyEncoding, LogFileOptions, LogReader, MultilineMode};
 use serde::Deserialize;
 
@@ -91,7 +92,9 @@ impl ParseOptions {
         let is_table =
             self.format == InputFormatArg::Csv || name.split('.').skip(1).any(|part| matches!(part, "csv" | "tsv"));
         let options = LogFileOptions { multiline: self.multiline.clone().unwrap_or_default(), is_table };
-        LogReader::of_file(self.format.record_format(), self.time_context(now), options).with_encoding(self.encoding)
+        LogReader::of_file(self.format.record_format(), self.time_context(now), options)
+            .with_encoding(self.encoding)
+            .with_batches(records_of_otlp_line)
     }
 
     /// Returns a normalizer for the records of a file.

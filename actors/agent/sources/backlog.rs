@@ -62,14 +62,16 @@ impl Backlog {
     ) -> Option<&'static str> {
         let (origin, pattern) = member.origin.as_ref()?;
         let source = selection.patterns[*pattern].source;
-        if self.starting.contains(&source) && !self.followed.contains(origin)
-            || self.existing.contains(&saved_name(member, modified))
-        {
+        if self.existed_at_first_start(source, origin, &saved_name(member, modified)) {
             return Some("existed at the first start");
         }
         let age = i64::try_from(selection.sources[source].start.ignore_older?.as_nanos()).ok()?;
         // What was written during an outage is read, however long that lasted.
         (modified < clock.unix_nanos.saturating_sub(age).min(since[*pattern]?)).then_some("are too old")
+    }
+
+    fn existed_at_first_start(&self, source: usize, origin: &str, saved_name: &str) -> bool {
+        self.starting.contains(&source) && !self.followed.contains(origin) || self.existing.contains(saved_name)
     }
 
     pub(super) fn note_skipped(&mut self, position: &Position, reason: &'static str) {
@@ -96,19 +98,16 @@ impl Backlog {
                 "skipped {bytes} bytes in files that {reason} ({count}); only their new lines are read:{names}{more}"
             ));
         }
-        let (starting, followed) = (std::mem::take(&mut self.starting), std::mem::take(&mut self.followed));
-        if starting.is_empty() && self.existing.is_empty() {
-            return;
+        if self.starting.is_empty() && self.existing.is_empty() {
+            return self.followed.clear();
         }
         let remaining = unknown.filter(|member| member.is_selected).filter_map(|member| {
             let (name, (origin, pattern)) = (saved_name(member, member.modified), member.origin.as_ref()?);
-            (starting.contains(&selection.patterns[*pattern].source) && !followed.contains(origin)
-                || self.existing.contains(&name))
-            .then_some(name)
+            self.existed_at_first_start(selection.patterns[*pattern].source, origin, &name).then_some(name)
         });
         let remaining: HashSet<String> = remaining.collect();
         let changed = remaining.symmetric_difference(&self.existing);
         sink.batch.positions.extend(changed.map(|name| (name.clone(), remaining.contains(name).then(|| vec![1]))));
-        self.existing = remaining;
+        (self.existing, self.starting, self.followed) = (remaining, HashSet::new(), HashSet::new());
     }
 }

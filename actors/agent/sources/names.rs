@@ -4,14 +4,19 @@ use std::sync::LazyLock;
 
 use regex_automata::meta::Regex;
 
-/// UUIDs, dates with an optional time, Unix times, and long hexadecimal ids.
+/// UUIDs, dates with an optional time, Unix times, ULIDs, and long hexadecimal ids.
 static PASSING: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = concat!(
-        r"(?i-u)[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{12,}|\d{10,}",
+        r"(?i-u)[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|01[0-9a-hjkmnp-tv-z]{24}|[0-9a-f]{12,}|\d{10,}",
         r"|20\d\d[-_./]?(?:0[1-9]|1[0-2])[-_./]?[0-3]\d(?:[-_/T][0-2]\d(?:[-_.:]?\d\d){0,2}(?:\.\d+)?(?:Z|\+\d\d:?\d\d)?)?",
+        r"|[0-3]\d[-_.][0-3]\d[-_.]20\d\d|20\d\d(?u:年)\d\d?(?u:月)\d\d?(?u:日)",
     );
     Regex::new(pattern).expect("a valid pattern")
 });
+
+/// A number that the word before it shows to be a task's. Others may name a host or a port.
+static NUMBERED_TASK: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"(?i-u)\b(?:build|job|run|slurm|task)[-_.]\d{3,}\b").expect("a valid pattern"));
 
 /// Endings that compressors and rotation tools add.
 const ENDINGS: [&str; 8] = [".gz", ".zst", ".xz", ".bz2", ".tmp", ".old", ".bak", ".backup"];
@@ -94,7 +99,12 @@ pub(super) fn without_ids(path: &str) -> String {
         kept.extend([&path[from..id.start() + if is_number { letters } else { 0 }], "*"]);
         from = id.end();
     }
-    kept + &path[from..]
+    kept.push_str(&path[from..]);
+    for task in Vec::from_iter(NUMBERED_TASK.find_iter(&kept)).into_iter().rev() {
+        let word = kept[task.range()].trim_end_matches(|last: char| last.is_ascii_digit()).len();
+        kept.replace_range(task.start() + word..task.end(), "*");
+    }
+    kept
 }
 
 /// Returns the counter in a rotated name, such as 2 for `app.log.2.gz`. A higher one usually means an older file.
@@ -117,4 +127,17 @@ pub(super) fn mentions(path: &str, log: &str) -> bool {
 /// Returns the last level of a path.
 pub(super) fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ids_of_tasks_and_dates_in_any_order_are_left_out_of_a_path() {
+        for id in ["4812345", "12345", "01ARZ3NDEKTSV4RRFFQ69G5FAV", "02-01-2027", "2027年01月02日"] {
+            assert_eq!(without_ids(&format!("/log/job-{id}/out.log")), "/log/job-*/out.log");
+        }
+        assert_eq!(without_ids("/log/api-8080/10.0.0.1.log"), "/log/api-8080/10.0.0.1.log");
+    }
 }

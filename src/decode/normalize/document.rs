@@ -23,7 +23,7 @@ const BYTES_MAX: usize = METADATA_BYTES_MAX - (4 << 10);
 /// Whether a JSON member's name suggests the record's timestamp or message, with a priority rank. The lowest rank wins, and the first
 /// member breaks ties.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MemberRole {
+pub enum MemberRole {
     Time(u8),
     Text(u8),
     Other,
@@ -31,7 +31,7 @@ pub(crate) enum MemberRole {
 
 /// JSON member names with this priority rank or higher, such as `date` or `created`, often mean something other than the record's
 /// timestamp.
-const VAGUE_TIME: u8 = 2;
+pub const VAGUE_TIME: u8 = 2;
 
 static ROLES: KnownNames<MemberRole> = KnownNames::new(&[
     (MemberRole::Text(0), &["message", "msg", "_msg", "@m", "renderedmessage"]),
@@ -46,8 +46,21 @@ static ROLES: KnownNames<MemberRole> = KnownNames::new(&[
     (MemberRole::Text(2), &["body", "event"]),
 ]);
 
+/// The field that names the member that became the line, if that name [may mean something else](is_vague_message_key). Pipelines need it.
+pub const MESSAGE_FIELD: &str = "message_field";
+
+/// Returns true if a member with this name can become the line, although it is often data beside a message.
+pub fn is_vague_message_key(name: &[u8]) -> bool {
+    [&b"body"[..], b"event", b"line", b"text"].iter().any(|vague| name.eq_ignore_ascii_case(vague))
+}
+
 #[inline]
-pub(crate) fn role(name: &[u8]) -> MemberRole {
+fn message_field(key: SharedText) -> Option<(SharedText, SharedText)> {
+    is_vague_message_key(key.as_bytes()).then_some((SharedText::from_static(MESSAGE_FIELD), key))
+}
+
+#[inline]
+pub fn role(name: &[u8]) -> MemberRole {
     ROLES.get(name).unwrap_or(MemberRole::Other)
 }
 
@@ -162,6 +175,8 @@ impl RawRecord {
         for (at, (name, value)) in document.0.into_iter().enumerate() {
             if Some(at) == text_at {
                 record.text = value.text;
+                // `line` is this API's own name.
+                inner.extend(message_field(name).filter(|(_, name)| name.as_bytes() != b"line"));
             } else if Some(at) != time_at {
                 if value.is_object() {
                     flatten(&mut inner, name.clone(), value.clone(), 0);
@@ -202,9 +217,10 @@ impl RawRecord {
         let mut taken = [text_at, time_at];
         taken.sort_unstable();
         for at in taken.into_iter().rev().flatten() {
-            let (_, value) = document.0.remove(at);
+            let (name, value) = document.0.remove(at);
             if Some(at) == text_at {
                 record.text = value.text;
+                record.fields.extend(message_field(name));
             }
         }
         flatten_into(document, &mut record.fields);

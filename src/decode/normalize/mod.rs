@@ -25,7 +25,8 @@ mod repair;
 mod tests;
 mod time;
 
-pub(crate) use self::document::{DocumentLayout, MemberRole, flatten_into, role};
+pub(crate) use self::document::{DocumentLayout, flatten_into};
+pub use self::document::{MESSAGE_FIELD, MemberRole, VAGUE_TIME, is_vague_message_key, role};
 pub(crate) use self::kubernetes::stable_tag;
 pub use self::labels::SERVICE_LABELS;
 pub(crate) use self::labels::{SERVICE_NAME, service_of_labels};

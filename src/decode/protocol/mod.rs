@@ -45,6 +45,7 @@ pub use self::gelf::GelfReassembler;
 pub use self::label_text::{LabelTextError, parse_labels};
 use self::options::MessageTranscoder;
 pub use self::options::{DecodeOptions, ListenerTimestampSettings};
+pub use self::otlp::json::records_of_line as records_of_otlp_line;
 use self::validate::RecordValidator;
 use crate::normalize::RecordRepair;
 use crate::reader::InputFormat;
@@ -65,6 +66,8 @@ pub const LENIENT_HEADER: &str = "x-millpond-lenient";
 /// records than in the previous release. A request is written in parts, which shards deduplicate by key and part number only, so a retry
 /// after an upgrade would otherwise be skipped even though its parts hold different records.
 pub const DECODING_VERSION: u64 = 3;
+/// The last decoding version that changed which records a body has, or their labels. A request of one part depends on nothing else.
+const GROUPING_VERSION: u64 = 2;
 
 /// The protocol and format of a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

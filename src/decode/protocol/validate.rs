@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::label_text::parse_labels;
 use super::{
-    BodyPosition, DECODING_VERSION, DecodedRequest, ProtocolError, RecordRejection, RejectionReason, TimestampBounds,
+    BodyPosition, DecodedRequest, GROUPING_VERSION, ProtocolError, RecordRejection, RejectionReason, TimestampBounds,
 };
 use crate::normalize::{self, ORIGINAL_TIMESTAMP, RecordRepair, SERVICE_NAME, level_of_fields, service_of_labels};
 
@@ -276,7 +276,7 @@ impl<'a> RecordValidator<'a> {
     /// Notes that an earlier release may decode this body to different records, so that a retry across an upgrade is not dropped as a
     /// duplicate.
     pub(super) fn depends_on_version(&mut self) {
-        self.hash_decision(VERSION | DECODING_VERSION);
+        self.hash_decision(VERSION | GROUPING_VERSION);
     }
 
     fn hash_decision(&mut self, what: u64) {

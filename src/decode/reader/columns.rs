@@ -4,6 +4,7 @@ use millpond_base::record::SharedText;
 use millpond_base::time::{DefaultTimeZone, ParsedTime, TimestampDefaults};
 
 use super::cells::{split, split_words};
+use super::unix_time::DAY_NANOS;
 use crate::normalize::{LogSeverity, MemberRole, RawRecord, role, time_of_value};
 
 const SEPARATORS: [char; 4] = ['|', ',', ';', '\t'];
@@ -15,6 +16,29 @@ const NAME_WORDS_MAX: usize = 6;
 enum TimeColumn {
     One(usize),
     Pair { date: usize, time: usize },
+}
+
+/// The date of the rows of a W3C log that have only a time of day.
+#[derive(Clone, Debug)]
+pub(super) struct LogDate {
+    /// The value of the `#Date:` line.
+    text: String,
+    /// The time of the previous row.
+    previous: Option<i64>,
+}
+
+impl LogDate {
+    pub(super) fn of_directive(line: &str) -> Option<Self> {
+        line.strip_prefix("#Date: ").map(|text| Self { text: text.to_owned(), previous: None })
+    }
+
+    /// Rows are out of order by less than an hour, so an earlier time of day is on the next day.
+    fn time_of(&mut self, clock: &str, time_context: &TimestampDefaults) -> Option<i64> {
+        let previous = self.previous.or_else(|| time_context.parse_unambiguous(&self.text))?;
+        let time = time_context.parse_unambiguous(&format!("{} {clock}", self.text.split(' ').next()?))?;
+        let days = previous.saturating_sub(time).saturating_add(DAY_NANOS / 24 * 23).div_euclid(DAY_NANOS);
+        Some(*self.previous.insert(time.checked_add(days * DAY_NANOS)?))
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -135,6 +159,7 @@ impl TableColumns {
         &mut self,
         row: &SharedText,
         mut cells: Vec<SharedText>,
+        date: Option<&mut LogDate>,
         time_context: &TimestampDefaults,
     ) -> Option<RawRecord> {
         // CloudFront separates names with spaces but values with tabs. Exchange quotes its values.
@@ -149,10 +174,14 @@ impl TableColumns {
         let own = self.zone.clone().map(|zone| TimestampDefaults { zone, ..time_context.clone() });
         let time_context = own.as_ref().unwrap_or(time_context);
         self.time = self.time.or_else(|| self.find_time(&cells, time_context));
+        let on_date = |date: &mut LogDate| {
+            let clock = cells.get(self.names.iter().position(|name| name.as_bytes().eq_ignore_ascii_case(b"time"))?)?;
+            date.time_of(clock.as_str(), time_context)
+        };
         let time = match self.time {
             Some(column) => self.read_time(column, &cells, time_context),
             None if self.names.iter().any(|name| matches!(role(name.as_bytes()), MemberRole::Time(_))) => {
-                ParsedTime::Invalid
+                date.and_then(on_date).map_or(ParsedTime::Invalid, ParsedTime::At)
             }
             None => super::line::search(row.as_bytes(), time_context).map_or(ParsedTime::Absent, |(time, _)| time),
         };

@@ -124,6 +124,18 @@ pub(super) fn beside_marker(line: &[u8], time_context: &TimestampDefaults) -> Op
     is_marked.then_some(time)
 }
 
+/// Parses Spark's and Hadoop's `26/12/21 20:00:00 INFO Executor: `, whose year comes first. Other loggers may put it last, so this holds
+/// only from the line on that names one of the two, which sets `is_known`.
+pub(super) fn of_spark(line: &[u8], time_context: &TimestampDefaults, is_known: &mut bool) -> Option<ParsedTime> {
+    const NAMES: [&str; 5] = ["Spark", "spark.", "Hadoop", "hadoop", "CoarseGrainedExecutorBackend"];
+    let [_, _, b'/', _, _, b'/', _, _, b' ', ref rest @ ..] = *line else { return None };
+    let mut words = words(rest).skip(1);
+    (words.next().is_some_and(is_level) && words.next()?.ends_with(b":")).then_some(())?;
+    *is_known = *is_known || NAMES.iter().any(|name| memchr::memmem::find(rest, name.as_bytes()).is_some());
+    let start = [b"20", &line[..line.len().min(HEADER_BYTES)]].concat();
+    time_context.parse_start(&start).filter(|_| *is_known).map(|(time, _)| time)
+}
+
 /// Parses MySQL's `261221 20:00:00 [Note]` and Hadoop's `261221 200000 148 INFO`. Without the level, the date could be a process id.
 pub(super) fn short_date(line: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
     let (date, [b' ', rest @ ..]) = line.split_at_checked(6)? else { return None };

@@ -32,7 +32,12 @@ pub(super) fn read(
     }
     let (severity, rest) = priority(line).map_or((None, line), |(severity, rest)| (Some(severity), rest));
     record.field("severity", severity.map(SharedText::from_static));
-    let leading = leading.filter(|_| time_context.format.is_none()).map(|(time, _)| (time, TimePlace::Standard));
+    let leading = leading.filter(|_| time_context.format.is_none()).map(|(time, _)| {
+        let of_spark = (time == ParsedTime::Invalid)
+            .then(|| header::of_spark(line, time_context, &mut layout.is_of_spark))
+            .flatten();
+        (of_spark.unwrap_or(time), TimePlace::Standard)
+    });
     let found = leading.or_else(|| search(rest, time_context));
     if found.is_none() {
         layout.note_untimed(rest);

@@ -117,6 +117,9 @@ pub struct LogFileOptions {
     pub is_table: bool,
 }
 
+/// Returns the records in a JSON object, if it is a batch in a protocol's format.
+pub type BatchReader = fn(&Bytes, &TimestampDefaults) -> Option<Vec<RawRecord>>;
+
 /// Incrementally parses one log file or request body into records.
 #[derive(Debug)]
 pub struct LogReader {
@@ -131,6 +134,7 @@ pub struct LogReader {
     last: ParsedTime,
     /// `None` for a request body, whose lines may come from many files.
     layout: Option<TimeLayout>,
+    batches: Option<BatchReader>,
     ready: VecDeque<Result<RecordAtLine, ReadError>>,
 }
 
@@ -147,6 +151,7 @@ impl LogReader {
             joiner: MultilineJoiner::new(MultilineMode::Off),
             last: ParsedTime::Absent,
             layout: None,
+            batches: None,
             ready: VecDeque::new(),
         }
     }
@@ -174,6 +179,11 @@ impl LogReader {
     pub fn with_encoding(mut self, given: Option<LegacyEncoding>) -> Self {
         self.splitter.decoder.legacy = Some(LegacyDecoder::new(given));
         self
+    }
+
+    #[must_use]
+    pub fn with_batches(self, read: BatchReader) -> Self {
+        Self { batches: Some(read), ..self }
     }
 
     pub fn encoding_notices(&self) -> &[EncodingNotice] {
@@ -331,6 +341,9 @@ impl LogReader {
             || self.format == InputFormat::Auto && (!is_object || self.joiner.is_continued_by(bytes))
         {
             return self.read_text(line, encoding::text(bytes));
+        }
+        if let Some(records) = self.batches.and_then(|read| read(bytes, &self.time_context)) {
+            return records.into_iter().for_each(|record| self.emit(Ok(RecordAtLine { line, record })));
         }
         match object::read(bytes, &self.time_context, self.is_explicit) {
             Ok((record, Some(part))) => self.take_part(RecordAtLine { line, record }, part),

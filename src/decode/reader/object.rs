@@ -6,13 +6,13 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use millpond_base::label::label_name;
 use millpond_base::record::SharedText;
-use millpond_base::time::TimestampDefaults;
+use millpond_base::time::{ParsedTime, TimestampDefaults};
 use serde::de::Deserializer as _;
 
 use super::parts::LinePart;
 use crate::encoding;
 use crate::json::{JsonObjectMembers, JsonText, SkipValue, sanitized};
-use crate::normalize::{DocumentLayout, RawRecord, TextPairs};
+use crate::normalize::{DocumentLayout, RawRecord, TextPairs, time_of_value};
 
 /// Container runtimes split lines longer than this.
 const CONTAINER_PART_BYTES: usize = 16 << 10;
@@ -36,7 +36,10 @@ pub(super) fn read(
         }
     };
     let (labels, foreign) = take_labels(&mut document);
-    let layout = DocumentLayout::of(&document, time_context);
+    let mut layout = DocumentLayout::of(&document, time_context);
+    if layout.time == ParsedTime::Absent && !is_explicit {
+        layout.time = time_of_kong(&document, time_context).into();
+    }
     let part = layout.text_at.and_then(|at| unwrap_text(&mut document, at));
     let mut record = if is_explicit {
         RawRecord::of_explicit(document, layout, source, time_context)
@@ -45,6 +48,13 @@ pub(super) fn read(
     };
     record.fields.extend(foreign);
     Ok((RawRecord { labels, ..record }, part))
+}
+
+/// In other documents than Kong's, `started_at` may be long before the record was written.
+fn time_of_kong(document: &JsonObjectMembers, time_context: &TimestampDefaults) -> Option<i64> {
+    let started = document.get("started_at")?;
+    document.position("request").and(document.position("response"))?;
+    time_of_value(started.as_str(), time_context).nanos()
 }
 
 fn error_column(bytes: &[u8]) -> usize {

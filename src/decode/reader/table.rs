@@ -13,7 +13,7 @@ use millpond_base::time::{DefaultTimeZone, TimestampDefaults};
 
 use super::RecordAtLine;
 use super::cells::{TableRowCells, continue_row, split};
-use super::columns::TableColumns;
+use super::columns::{LogDate, TableColumns};
 
 /// A table's header must be within this many lines of the start of the file.
 const HEADER_WITHIN_LINES: usize = 16;
@@ -40,6 +40,7 @@ pub(super) struct TableReader {
     is_confirmed: bool,
     /// The zone of a W3C log, or `None` if it declared that it uses local time.
     zone: Option<DefaultTimeZone>,
+    date: Option<LogDate>,
     /// The lines of a row with an unclosed quote.
     open: Vec<NumberedLine>,
     /// The bytes and completed cells so far of a row that spans lines because of an unclosed quote.
@@ -78,6 +79,8 @@ impl TableReader {
             is_confirmed: true,
             open: Vec::new(),
             columns: Some(columns),
+            // The lines in between may have changed it.
+            date: None,
             ..self
         }
     }
@@ -152,6 +155,8 @@ impl TableReader {
             self.zone = None;
         } else if let Some(Ok(zone)) = line.strip_prefix("#GMT-Offset:").map(|offset| offset.trim_ascii().parse()) {
             self.zone = Some(zone);
+        } else if let date @ Some(_) = LogDate::of_directive(line) {
+            self.date = date;
         }
         if let Some(columns) = TableColumns::of_w3c(line, self.zone.as_ref()) {
             self.drop_header(out);
@@ -212,7 +217,7 @@ impl TableReader {
             out.extend(self.header.take().map(|(number, text)| TableRowOrText::Other(number, text)));
         }
         let (line, text) = (lines[0].0, join(&lines));
-        out.push(match columns.record(&text, cells.values, time_context) {
+        out.push(match columns.record(&text, cells.values, self.date.as_mut(), time_context) {
             Some(record) => TableRowOrText::Row(RecordAtLine { line, record }),
             None => TableRowOrText::Other(line, text),
         });

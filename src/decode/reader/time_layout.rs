@@ -29,6 +29,7 @@ pub(super) struct TimeLayout {
     later: Option<i64>,
     /// The number of lines whose date was not accepted or not readable.
     pub(super) unused: usize,
+    pub(super) is_of_spark: bool,
 }
 
 impl TimeLayout {

@@ -5,7 +5,7 @@ use millpond_base::time::{ParsedTime, TimestampDefaults, days_since_epoch, to_na
 use super::time_layout::TimePlace;
 use crate::normalize::time_of_value;
 
-const DAY_NANOS: i64 = 86_400_000_000_000;
+pub(super) const DAY_NANOS: i64 = 86_400_000_000_000;
 /// The TAI64 label that daemontools gives to the start of 1970.
 const TAI64_EPOCH: i64 = (1 << 62) + 10;
 

@@ -4,8 +4,9 @@ use std::borrow::Cow;
 use std::fmt;
 
 use bytes::Bytes;
-use millpond_base::limits::{DOCUMENT_MEMBERS_MAX, JSON_DEPTH_MAX};
+use millpond_base::limits::{DOCUMENT_MEMBERS_MAX, JSON_DEPTH_MAX, REQUEST_EXPANDED_BYTES_MAX};
 use millpond_base::record::SharedText;
+use millpond_base::time::TimestampDefaults;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed as _, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
@@ -14,11 +15,13 @@ use super::OtlpLogRecord;
 use crate::json::sanitized;
 use crate::json::{BorrowedJsonString, JsonBuilder, JsonObjectMembers};
 use crate::json::{JsonText, text_in_body};
+use crate::normalize::RawRecord;
 use crate::protocol::ProtocolError;
 use crate::protocol::collector::RecordCollector;
 use crate::protocol::document::{ForEachItem, each};
 
 type OtlpJsonResult<T> = Result<T, ProtocolError>;
+type RecordSink<'s> = &'s mut dyn FnMut(RawRecord) -> OtlpJsonResult<()>;
 /// A value whose parsing is deferred, so that arrays can be processed one item at a time.
 type UnparsedJson<'j> = Option<&'j RawValue>;
 
@@ -190,14 +193,19 @@ impl<'j> OtlpJsonDecoder<'j> {
         })
     }
 
-    fn resource(&self, logs: ResourceLogs<'j>, collector: &mut RecordCollector<'_>) -> OtlpJsonResult<()> {
+    fn resource(
+        &self,
+        logs: ResourceLogs<'j>,
+        time_context: &TimestampDefaults,
+        add: RecordSink<'_>,
+    ) -> OtlpJsonResult<()> {
         let described =
             |later: UnparsedJson<'j>| serde_json::from_str::<ResourceOrScope<'j>>(later.map_or("{}", RawValue::get));
         let resource = super::resource(self.attributes(described(logs.resource)?.attributes)?);
         for ScopeLogs { scope, log_records } in logs.scope_logs.into_iter().flat_map(|scopes| scopes.0) {
             let ResourceOrScope { name, version, attributes } = described(scope)?;
             let scope = super::scope(self.text(name), self.text(version), self.attributes(attributes)?);
-            each(list(log_records), |record| self.log(record)?.take(collector, &resource, &scope))?;
+            each(list(log_records), |record| add(self.log(record)?.raw_record(&resource, &scope, time_context)))?;
         }
         Ok(())
     }
@@ -229,6 +237,24 @@ impl<'j> Visitor<'j> for OtlpRequestVisitor<'_, 'j> {
 }
 
 pub(in crate::protocol) fn decode(body: &Bytes, collector: &mut RecordCollector<'_>) -> OtlpJsonResult<()> {
+    read(body, &collector.time_context().clone(), &mut |record| collector.add(Ok(record)).map(drop))
+}
+
+/// Returns the records in a line that the Collector's file exporter wrote, or `None` for any other line.
+pub fn records_of_line(line: &Bytes, time_context: &TimestampDefaults) -> Option<Vec<RawRecord>> {
+    line.starts_with(br#"{"resourceLogs":"#).then_some(())?;
+    let (mut records, mut bytes) = (Vec::new(), 0);
+    let mut add = |record: RawRecord| {
+        bytes += record.bytes() + size_of_val(&record) + size_of_val(&*record.fields);
+        records.push(record);
+        let error = ProtocolError::TooLarge { what: "bytes of records", bound: REQUEST_EXPANDED_BYTES_MAX };
+        if bytes > REQUEST_EXPANDED_BYTES_MAX { Err(error) } else { Ok(()) }
+    };
+    read(line, time_context, &mut add).ok()?;
+    (!records.is_empty()).then_some(records)
+}
+
+fn read(body: &Bytes, time_context: &TimestampDefaults, add: RecordSink<'_>) -> OtlpJsonResult<()> {
     let may_have_surrogates = [b"\\ud", b"\\uD"].iter().any(|half| memchr::memmem::find(body, *half).is_some());
     let body = may_have_surrogates.then(|| sanitized(body)).flatten().unwrap_or_else(|| body.clone());
     let body = crate::protocol::validate::text(&body, 0..body.len());
@@ -237,9 +263,32 @@ pub(in crate::protocol) fn decode(body: &Bytes, collector: &mut RecordCollector<
     }
     let (mut json, mut failed) =
         (serde_json::Deserializer::from_str(body.as_str().trim_start_matches('\u{feff}')), None);
-    let mut take = |logs| OtlpJsonDecoder(body.buffer()).resource(logs, collector);
+    let mut take = |logs| OtlpJsonDecoder(body.buffer()).resource(logs, time_context, add);
     let read = json
         .deserialize_map(OtlpRequestVisitor(ForEachItem { take: &mut take, failed: &mut failed }))
         .and_then(|()| json.end());
     read.map_err(|error| failed.unwrap_or_else(|| error.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::reader::{InputFormat, LogFileOptions, LogReader};
+
+    #[test]
+    fn a_line_of_the_collectors_file_exporter_gives_its_records() {
+        const AT: i64 = 1_797_883_200_000_000_000;
+        let record = |body| format!(r#"{{"timeUnixNano":"{AT}","body":{{"stringValue":"{body}"}}}}"#);
+        let resource = r#"{"attributes":[{"key":"service.name","value":{"stringValue":"shop"}}]}"#;
+        let (scopes, other) =
+            (format!(r#"[{{"logRecords":[{},{}]}}]"#, record("a"), record("b")), r#"{"resourceLogs":7}"#);
+        let reader = LogReader::of_file(InputFormat::Auto, TimestampDefaults::utc(AT), LogFileOptions::default());
+        let mut reader = reader.with_batches(records_of_line);
+        reader
+            .feed(format!("{{\"resourceLogs\":[{{\"resource\":{resource},\"scopeLogs\":{scopes}}}]}}\n{other}").into());
+        reader.end();
+        let found: Vec<_> = std::iter::from_fn(|| reader.next_entry()).map(|entry| entry.unwrap().record).collect();
+        let found: Vec<_> = found.iter().map(|it| (it.text.as_str(), it.time.nanos(), it.labels.len())).collect();
+        assert_eq!(found, [("a", Some(AT), 1), ("b", Some(AT), 1), (other, None, 0)]);
+    }
 }

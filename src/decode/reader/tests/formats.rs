@@ -22,6 +22,7 @@ fn timestamps_of_less_common_programs_are_detected() {
         "21/12 20:00:00 x",
         "261221 200000 14 INFO dfs.Node: x",
         "261221 20:00:00 [Note] x",
+        "26/12/21 20:00:00 INFO spark.Executor: x",
         "20261221-20:0:0:0|x",
         "20261221.200000,000:INFO:x",
         "2026-355T20:00:00 x",
@@ -111,6 +112,29 @@ fn a_literal_z_in_a_given_format_means_utc() {
     let defaults =
         TimestampDefaults { now: AT, zone: "+08:00".parse().unwrap(), format: Some("%y%m%d%H%M%SZ".parse().unwrap()) };
     assert_eq!(defaults.parse("261221200000Z"), ParsedTime::At(AT));
+}
+
+#[test]
+fn a_year_of_two_digits_comes_first_only_in_a_file_of_spark() {
+    let log = ["shop: x", "SparkContext: x", "Utils: x"].map(|rest| format!("26/12/21 20:00:00 INFO {rest}\n"));
+    let times: Vec<_> = entries(log.concat()).iter().map(|entry| entry.record.time).collect();
+    assert_eq!(times, [ParsedTime::Invalid, ParsedTime::At(AT), ParsedTime::At(AT)]);
+}
+
+#[test]
+fn rows_with_only_a_time_of_day_take_the_date_of_their_w3c_log() {
+    let log = "#Date: 2026-12-20 00:00:01\n#Fields: time a\n23:59:30 x\n00:00:10 x\n00:00:05 x\n\
+               #Date: 2026-12-20 22:00:00\n#Fields: time a\n20:00:00 x";
+    let rows = entries(log).into_iter().filter(|entry| !entry.record.fields.is_empty());
+    let midnight = -44 * 3_600;
+    let seconds: Vec<_> = rows.map(|entry| summarize(&entry).1.unwrap() / SECOND).collect();
+    assert_eq!(seconds, [midnight - 30, midnight + 10, midnight + 5, 0]);
+}
+
+#[test]
+fn started_at_is_the_time_only_of_a_request_that_kong_logged() {
+    let time = |rest| entries(format!(r#"{{"started_at":1797883200000,{rest}}}"#))[0].record.time;
+    assert_eq!([r#""request":{},"response":{}"#, r#""job":7"#].map(time), [ParsedTime::At(AT), ParsedTime::Absent]);
 }
 
 #[test]
