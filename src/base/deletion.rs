@@ -21,6 +21,15 @@ pub fn newest_timestamp(now: i64) -> i64 {
     now.saturating_add(nanos(TIMESTAMP_AHEAD_MAX))
 }
 
+/// The meaning of a query. What is stored and destroys records keeps its dialect when a parser is corrected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Dialect {
+    /// Up to 0.2.0: a JSON line that is malformed or has too many keys has none.
+    V1,
+    #[default]
+    V2,
+}
+
 /// The records that a request deletes. It often quotes the secret to be deleted, so it is not kept longer than they are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteSelection {
@@ -33,6 +42,9 @@ pub struct DeleteSelection {
     /// Set if a rolled-back cluster has lowered `ends` to its own offsets. It needs cluster version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<OriginalEnds>,
+    /// `None` stands for [`Dialect::V1`]. Any other needs cluster version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dialect: Option<Dialect>,
 }
 
 /// Each shard's end, for what is older than `until`: the backups of a request that was taken over, or the requests of other clusters.
@@ -115,6 +127,7 @@ impl DeleteRequest {
             restriction: Vec::new(),
             ends: Vec::new(),
             original: None,
+            dialect: None,
         };
         Self { erase_at: i64::MAX, stage: DeleteStage::Hidden(self.selection().cloned().unwrap_or_else(lost)), ..self }
     }

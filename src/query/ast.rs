@@ -71,9 +71,6 @@ pub enum PipelineStage {
     /// `| unicode()`: gives the whole pipeline [`Spelling::Unicode`], wherever it stands. Nodes that predate the cluster version
     /// `RECOVERY` reject it.
     Unicode,
-    /// Like `Extract`, for only these names, which it also finds in a line that is cut off or has too many keys. Statistics use it, and it
-    /// has no syntax. Nodes that predate the cluster version `RECOVERY` reject it.
-    ExtractOnly(Vec<String>),
 }
 
 impl PipelineStage {

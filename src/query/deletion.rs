@@ -4,7 +4,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use millpond_base::deletion::{DeleteRequest, DeleteSelection};
+use millpond_base::deletion::{DeleteRequest, DeleteSelection, Dialect};
 use millpond_base::id::{RaftIndex, ShardId};
 use millpond_base::label::Labels;
 use millpond_base::retention::RetentionRule;
@@ -21,7 +21,8 @@ use crate::filters::CompiledStreamSelector;
 use crate::parser::parse;
 use crate::pipeline::{ChunkFilters, ColumnarPlan, LogPipeline, PipelineInput};
 use crate::plan::{LogQuery, ShardOperation, ShardRequest, SortDirection};
-use crate::split::OffsetRange;
+use crate::scan::ScanOptions;
+use crate::split::{OffsetRange, ReadExtent};
 
 /// The records that one request or rule deletes: those that its log query returns.
 pub struct Deletion {
@@ -66,24 +67,27 @@ impl Deletion {
             });
         };
         logs.matchers.extend(selection.restriction.iter().cloned());
-        let deletion =
-            Self::new(Some(request.tenant.clone()), logs, request.start..=request.end, Some(selection.ends.clone()))?;
+        let (tenant, ends) = (Some(request.tenant.clone()), Some(selection.ends.clone()));
+        let dialect = selection.dialect.unwrap_or(Dialect::V1);
+        let deletion = Self::new(tenant, logs, dialect, request.start..=request.end, ends)?;
         Ok(Self { has_lost_query: request.has_lost_query(), ..deletion })
     }
 
     /// Returns the records of a rule's streams, whatever their age. The caller applies it only to segments that have wholly expired.
     pub fn of_rule(rule: &RetentionRule) -> Result<Self, QueryError> {
         let logs = LogExpr { matchers: rule.matchers.clone(), stages: Vec::new() };
-        Self::new(rule.tenant.clone(), logs, i64::MIN..=i64::MAX, None)
+        Self::new(rule.tenant.clone(), logs, Dialect::default(), i64::MIN..=i64::MAX, None)
     }
 
     fn new(
         tenant: Option<String>,
         logs: LogExpr,
+        dialect: Dialect,
         time: RangeInclusive<i64>,
         ends: Option<Vec<u64>>,
     ) -> Result<Self, QueryError> {
-        let (selector, pipeline) = (CompiledStreamSelector::new(&logs.matchers)?, LogPipeline::new(&logs.stages)?);
+        let selector = CompiledStreamSelector::new(&logs.matchers)?;
+        let pipeline = LogPipeline::in_dialect(&logs.stages, dialect)?;
         Ok(Self { tenant, logs, selector, pipeline, time, ends, has_lost_query: false })
     }
 
@@ -123,17 +127,19 @@ impl Deletion {
         self.affects_tenant(&stream.tenant) && !stream.is_erased() && self.selector.matches(&stream.labels)
     }
 
-    /// Returns the request that finds one deleted record among [`Deletion::offsets`], if there is any.
-    pub fn search(&self) -> ShardRequest {
+    /// Returns the scan that finds one deleted record of a shard, if there is any.
+    pub fn search(&self, shard: ShardId) -> (ShardRequest, ScanOptions) {
         let (start, end) = (*self.time.start(), self.time.end().saturating_add(1));
         let query =
             LogQuery { logs: self.logs.clone(), start, end, limit: 1, direction: SortDirection::Forward, after: None };
-        ShardRequest {
+        let request = ShardRequest {
             tenant: self.tenant.clone(),
             want: ShardOperation::Records(query),
             hidden: Vec::new(),
             tenant_label: false,
-        }
+        };
+        let (extent, dialect) = (ReadExtent::Range(self.offsets(shard)), self.pipeline.dialect());
+        (request, ScanOptions { extent, dialect, ..ScanOptions::default() })
     }
 
     /// Returns the deleted ones among `candidates`.

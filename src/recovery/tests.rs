@@ -88,6 +88,7 @@ fn a_saved_request_is_inherited_unless_the_survivors_saw_it_end() {
         restriction: Vec::new(),
         ends: vec![9],
         original: None,
+        dialect: None,
     });
     let (tenant, requested_by) = (String::new(), String::new());
     let hidden = DeleteRequest {
@@ -173,8 +174,13 @@ fn describe(stage: DeleteStage) -> ClusterDescription {
 
 #[test]
 fn only_a_later_request_of_the_described_cluster_is_added_and_can_be_cancelled_again() {
-    let selection =
-        DeleteSelection { query: "{a=`b`}".to_owned(), restriction: Vec::new(), ends: Vec::new(), original: None };
+    let selection = DeleteSelection {
+        query: "{a=`b`}".to_owned(),
+        restriction: Vec::new(),
+        ends: Vec::new(),
+        original: None,
+        dialect: None,
+    };
     let mut description = describe(DeleteStage::Erasing { selection: selection.clone(), through: Vec::new() });
     let saved = [("a", 1, 2), ("later", 2, 9), ("later", 1, 2), ("earlier", 1, 1), ("foreign", 2, 9)].map(
         |(id, cluster, version)| SavedDelete {
@@ -191,8 +197,13 @@ fn only_a_later_request_of_the_described_cluster_is_added_and_can_be_cancelled_a
 
 #[test]
 fn a_description_keeps_the_query_of_a_purging_request_until_the_shards_are_swept() {
-    let selection =
-        DeleteSelection { query: "{a=`b`}".to_owned(), restriction: Vec::new(), ends: Vec::new(), original: None };
+    let selection = DeleteSelection {
+        query: "{a=`b`}".to_owned(),
+        restriction: Vec::new(),
+        ends: Vec::new(),
+        original: None,
+        dialect: None,
+    };
     let erasing = describe(DeleteStage::Erasing { selection, through: Vec::new() });
     let (purging, done) =
         (describe(DeleteStage::Purging { through: Vec::new() }), describe(DeleteStage::Done { at: 0 }));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use millpond_base::label::{field_name, is_label_name};
+use millpond_base::label::{field_name, is_field_name_char, is_label_name};
 use millpond_base::{limits, units};
 use millpond_query::plan;
 use millpond_query::template::AlertTemplate;
@@ -295,9 +295,7 @@ fn check_variables(fields: &Fields<'_>, query: &RuleQuery) -> Result<()> {
         let Some(Value::Map(entries)) = fields.get(key).map(|entry| &entry.node.value) else { continue };
         for entry in entries.iter() {
             let actions = text(entry)?.split("{{").skip(1).filter_map(|rest| rest.split("}}").next());
-            for word in
-                actions.flat_map(|action| action.split(|c: char| !c.is_ascii_alphanumeric() && !"$._".contains(c)))
-            {
+            for word in actions.flat_map(|action| action.split(|c: char| !is_field_name_char(c) && !"$.".contains(c))) {
                 if key == "labels" && matches!(word, "$lines" | "$link") {
                     return Err(invalid(entry, format!("{word} is available only in annotations")));
                 }
@@ -305,6 +303,9 @@ fn check_variables(fields: &Fields<'_>, query: &RuleQuery) -> Result<()> {
                     && !by.iter().any(|known| known == name)
                 {
                     return Err(invalid(entry, format!("{word} is always empty; add `{name}` to the rule's `by`")));
+                }
+                if word.starts_with("$labels.") && !word.is_ascii() && !query.uses_unicode() {
+                    return Err(invalid(entry, format!("{word} is always empty; add `| unicode()` to the query")));
                 }
             }
         }

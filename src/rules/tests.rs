@@ -73,6 +73,8 @@ fn a_bad_rule_is_rejected_with_its_line_and_reason() {
         ("alert: A\n    expr: {a=\"b\"} |= \"c\"", 5, "in quotes"),
         ("alert: A\n    search: a\n    labels: {a: '{{ $lines }}'}", 6, "only in annotations"),
         ("alert: A\n    search: a\n    annotations: {a: '{{$labels.pod}}'}", 6, "add `pod` to the rule's `by`"),
+        ("alert: A\n    search: a\n    annotations: {a: '{{$labels.城市}}'}", 6, "add `城市` to the rule's `by`"),
+        ("alert: A\n    expr: rate({a=`b`}[1m])\n    labels: {a: '{{$labels.城市}}'}", 6, "add `| unicode()`"),
         ("record: a-b\n    expr: vector(1)", 4, "metric name"),
         ("expr: vector(1)", 4, "needs `alert` or `record`"),
         ("alert: A\n\texpr: x", 5, "invalid YAML"),

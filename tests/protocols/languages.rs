@@ -152,6 +152,14 @@ async fn names_that_loki_confuses_are_distinct_and_its_own_names_still_work() {
         let query = format!(r#"sum by (__, ___2) (count_over_time({{service_name="fields"}} {stage} | __="乙" [1h]))"#);
         assert_eq!(instant(&world, &query).await, json!([[{ "__": "乙", "___2": "甲" }, "1"]]), "{stage}");
     }
+    let count = |search: &str| format!(r#"count_over_time({{service_name="fields"}} {search} [1h])"#);
+    let others = format!("count({} unless {})", count(""), count(r#"| search "买家:甲""#));
+    assert_eq!(instant(&world, &others).await, json!([[{}, "1"]]));
+    let renamed = format!(r#"sum by (to) (label_replace({}, "to", "$1", "买家", "(.*)"))"#, count(r#"|= "first""#));
+    assert_eq!(instant(&world, &renamed).await, json!([[{ "to": "甲" }, "1"]]));
+    let detected = "/loki/api/v1/detected_fields?query=%7Bservice_name%3D%22keys%22%7D%7Cunicode()";
+    let detected = world.get(1, detected).await.text();
+    assert!(detected.contains(r#"["买家"]"#) && detected.contains(r#"["卖家"]"#), "{detected}");
     let loki = world.get(1, "/loki/api/v1/query_range?query=%7Bservice_name%3D%22fields%22%7D").await.text();
     assert!(loki.contains(r#""___2":"甲""#) && !loki.contains("买家"), "{loki}");
     assert!(run(&world, &["search", "___2:甲", "-o", "csv", "--columns", "__,___2"]).await.ends_with(",乙,甲\r\n"));

@@ -71,7 +71,7 @@ async fn stats_measure_the_ranked_groups_and_say_what_they_leave_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stats_read_the_keys_of_a_line_that_is_cut_off_or_has_too_many() {
+async fn statistics_and_searches_read_the_keys_of_a_line_that_is_cut_off_or_has_too_many() {
     let mut world = TestCluster::prepare_single(1);
     world.start_all().await;
     let many = |pair: &dyn Fn(u32) -> String| (0..1_100).map(pair).collect::<String>();
@@ -84,6 +84,12 @@ async fn stats_read_the_keys_of_a_line_that_is_cut_off_or_has_too_many() {
     ];
     world.store(1, API, &lines).await;
     assert_eq!(stats(&world, "--by route --measure count,sum(ms)").await.0, "route,count,sum(ms)|/a,5,1111|");
+    assert_eq!(stats(&world, "ms:>5").await.0, "count|3|");
+    for (parser, sum) in [("json", "111"), ("extract()", "1111")] {
+        let query = format!("sum(sum_over_time({API} | {parser} | unwrap ms [1h]))");
+        let response = world.get(1, &format!("/loki/api/v1/query?{}", form(&[("query", &query)]))).await;
+        assert!(response.text().contains(&format!(r#","{sum}"]"#)), "{}", response.text());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -100,10 +106,10 @@ async fn three_nodes_rank_and_count_more_series_than_fit_in_a_query() {
     for found in join_all([1, 2, 3].map(|node| stats_on(&world, node, "--measure distinct(user)"))).await {
         assert_eq!(found, ("distinct(user)|40000|".to_owned(), String::new()));
     }
-    let passes = metric(&world, 1, "millpond_query_extra_passes_total").await;
+    assert_eq!(metric(&world, 1, "millpond_query_extra_passes_total").await, 0);
     let (top, notes) = stats(&world, "--by user --measure sum(ms),count --limit 1").await;
     assert_eq!(top, format!("user,sum(ms),count|{},39999,1|", user(39_999)), "{notes}");
-    assert!(metric(&world, 1, "millpond_query_extra_passes_total").await > passes);
+    assert!(metric(&world, 1, "millpond_query_extra_passes_total").await > 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

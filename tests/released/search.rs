@@ -23,6 +23,23 @@ async fn get(world: &TestCluster, path: &str) -> (u16, String, Option<String>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
+async fn during_an_upgrade_a_retry_is_stored_once_and_a_chinese_name_gets_a_warning() {
+    let mut world = TestCluster::start_with(&Release::by_commit("9c04e4d").binary(), |plan| plan.shards = 4).await;
+    let body = "{\"index\":{\"_index\":\"shop\"}}\n{\"event\":\"[错误] paid\",\"用户\":\"甲\",\"城市\":\"乙\"}\n";
+    let headers = [("content-type", "application/x-ndjson"), ("idempotency-key", "one")];
+    assert_eq!(world.post_with(1, "/_bulk", &headers, body).await.status, 200);
+    world.switch_to(1, this_build()).await;
+    assert_eq!(world.post_with(1, "/_bulk", &headers, body).await.status, 200);
+    assert_eq!(get(&world, "/api/v1/search?q=paid&format=ndjson").await.1.lines().count(), 1);
+    let name = "%E7%94%A8%E6%88%B7";
+    for (query, expected) in [(format!("q={name}:x"), 200), (format!("format=csv&columns={name}"), 409)] {
+        let (status, text, _) = get(&world, &format!("/api/v1/search?{query}")).await;
+        assert!(status == expected && text.contains("upgrade finish"), "{query}: {status} {text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn pages_work_during_an_upgrade_and_plain_search_once_it_is_finished() {
     let mut world = TestCluster::start_with(&Release::by_commit("08dfb7d").binary(), |plan| plan.shards = 4).await;
     assert_eq!(world.post_with(1, PUSH, &[JSON], streams((0..20).map(|at| format!("app-{at}")))).await.status, 204);

@@ -169,7 +169,13 @@ async fn a_request_that_is_cancelled_before_or_while_it_is_saved_does_not_stay_i
     let store = TestStore::new();
     store.back_up("a", &segments(0..1), ClusterVersion::SCALING).await;
     let (query, tenant, requested_by) = ("{app=`a`}".to_owned(), String::new(), String::new());
-    let stage = DeleteStage::Hidden(DeleteSelection { query, restriction: Vec::new(), ends: vec![1], original: None });
+    let stage = DeleteStage::Hidden(DeleteSelection {
+        query,
+        restriction: Vec::new(),
+        ends: vec![1],
+        original: None,
+        dialect: None,
+    });
     let request = DeleteRequest {
         tenant,
         requested_by,

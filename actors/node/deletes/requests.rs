@@ -10,7 +10,7 @@ use millpond_core::backup::{SavedDelete, mixed_until};
 use millpond_core::cluster::{
     ClusterCommand, ClusterCommandError, ClusterState, Recovery, StorageReports, UndecodableObject, Versioned,
 };
-use millpond_core::deletion::{DeleteRequest, DeleteSelection, DeleteStage, OriginalEnds};
+use millpond_core::deletion::{DeleteRequest, DeleteSelection, DeleteStage, Dialect, OriginalEnds};
 use millpond_core::id::{ClusterVersion, RaftIndex};
 use millpond_core::label::Spelling;
 use millpond_core::limits;
@@ -100,10 +100,10 @@ impl StorageHandle {
     /// Creates a request and returns its ID. Its records are hidden on return.
     pub async fn create_delete(&self, new: NewDelete) -> Result<(String, StoreDelivery), DeleteError> {
         let NewDelete { tenant, requested_by, query, restriction, start, end } = new;
-        let query = self.with_spelling(query).await?;
+        let (query, dialect) = self.with_meaning(query).await?;
         let created = self.now();
         let (erase_at, deadline) = self.times_from(created);
-        let mut selection = DeleteSelection { query, restriction, ends: Vec::new(), original: None };
+        let mut selection = DeleteSelection { query, restriction, ends: Vec::new(), original: None, dialect };
         let mut request = DeleteRequest {
             tenant,
             requested_by,
@@ -124,19 +124,19 @@ impl StorageHandle {
         self.add(&id, &request).await.map(|delivery| (id, delivery))
     }
 
-    /// Adds `| unicode()` to a query whose search needs it. A stored query without that stage keeps the meaning that it had in 0.2.0.
-    async fn with_spelling(&self, query: String) -> Result<String, DeleteError> {
-        let LogQlExpr::Logs(logs) = parse(&query)? else { return Ok(query) };
-        let has_stage = logs.spelling() == Spelling::Unicode;
-        if !has_stage && !needs_unicode(&logs) {
-            return Ok(query);
-        }
-        if self.current_cluster().await?.version() < ClusterVersion::RECOVERY {
+    /// Returns a query as it is stored, and its dialect. It gets `| unicode()` if its search needs that. During an upgrade, it has the
+    /// meaning that older nodes give it.
+    async fn with_meaning(&self, query: String) -> Result<(String, Option<Dialect>), DeleteError> {
+        let LogQlExpr::Logs(logs) = parse(&query)? else { return Ok((query, None)) };
+        let (has_stage, needs_stage) = (logs.spelling() == Spelling::Unicode, needs_unicode(&logs));
+        let is_upgraded = self.current_cluster().await?.version() >= ClusterVersion::RECOVERY;
+        if !is_upgraded && (has_stage || needs_stage) {
             return Err(QueryError::UnicodeUnavailable.into());
         }
         // A line break ends a comment.
         let gap = if query.contains('#') { '\n' } else { ' ' };
-        Ok(if has_stage { query } else { format!("{query}{gap}| unicode()") })
+        let query = if needs_stage && !has_stage { format!("{query}{gap}| unicode()") } else { query };
+        Ok((query, is_upgraded.then(Dialect::default)))
     }
 
     /// Takes over a store's requests that this cluster has never known, with a new grace period. Repeating it completes an interrupted call.
@@ -170,7 +170,8 @@ impl StorageHandle {
     ) -> Result<StoreDelivery, DeleteError> {
         let held = request.value.selection().filter(|_| request.value.is_held());
         let held = held.ok_or_else(|| DeleteError::NotHeld { id: request.name.clone() })?;
-        let selection = DeleteSelection { query: self.with_spelling(query.to_owned()).await?, ..held.clone() };
+        let (query, dialect) = self.with_meaning(query.to_owned()).await?;
+        let selection = DeleteSelection { query, dialect, ..held.clone() };
         check_query(&request.value, &selection)?;
         self.replace_delete(request, DeleteRequest { stage: DeleteStage::Hidden(selection), ..request.value.clone() })
             .await

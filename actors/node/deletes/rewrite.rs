@@ -9,8 +9,7 @@ use millpond_core::id::{Offset, ShardId};
 use millpond_core::limits;
 use millpond_core::query::deletion::{Deletion, deleted_rows};
 use millpond_core::query::partial::PartialData;
-use millpond_core::query::scan::{ScanOptions, ShardScan};
-use millpond_core::query::split::ReadExtent;
+use millpond_core::query::scan::ShardScan;
 use millpond_core::query::{QueryError, ShardView};
 use millpond_core::shard::{self, HeadView, SealedBlock};
 use millpond_core::storage::disk::Disk;
@@ -82,8 +81,8 @@ impl Worker {
     }
 
     async fn search(&self, view: &ShardView, deletion: &Deletion) -> Result<Option<Offset>, QueryError> {
-        let options = ScanOptions { extent: ReadExtent::Range(deletion.offsets(view.shard)), ..ScanOptions::default() };
-        let mut scan = ShardScan::with_options(&deletion.search(), view, options)?;
+        let (request, options) = deletion.search(view.shard);
+        let mut scan = ShardScan::with_options(&request, view, options)?;
         let mut tier = TierReader::new(&self.context().tier, view.shard);
         loop {
             let steps = move || {

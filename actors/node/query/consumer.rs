@@ -119,7 +119,7 @@ impl ConsumerReader {
         encode: impl FnOnce(&PartialRecords) -> T + Send + 'static,
     ) -> Result<(T, ConsumerReadInfo), QueryError> {
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
-        query.logs.iter_mut().try_for_each(|logs| choose_spelling(self.reader.context(), logs, true))?;
+        choose_spelling(self.reader.context(), &mut query.logs, true)?;
         let extent = ReadExtent::Range(OffsetRange { start: query.from.unwrap_or(0), end: before });
         let reader =
             self.new_reader().with_options(ReadOptions { extent, ..ReadOptions::default() }).with_result_bytes(bytes);

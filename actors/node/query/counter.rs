@@ -43,7 +43,7 @@ impl RecordCounter {
         mut logs: LogExpr,
         deadline: Instant,
     ) -> Result<u64, QueryError> {
-        super::choose_spelling(self.reader.context(), &mut logs, true)?;
+        super::choose_spelling(self.reader.context(), [&mut logs], true)?;
         // Stages after the last filter cannot change the count.
         logs.stages.truncate(logs.stages.iter().rposition(PipelineStage::is_filter).map_or(0, |last| last + 1));
         let options = ReadOptions { extent: ReadExtent::Range(offsets), ..ReadOptions::default() };

@@ -32,7 +32,7 @@ impl QueryAdmission {
         scope: &QueryScope,
         read: impl FnOnce(Vec<ResultRecord>, u64) -> T,
     ) -> Result<T, QueryError> {
-        query.logs.iter_mut().try_for_each(|logs| choose_spelling(self.context(), logs, true))?;
+        choose_spelling(self.context(), &mut query.logs, true)?;
         let request = self.readers.offset_request(scope, query);
         let RecordPage(result) = self.read_page(shard, request, ReadSource::Leader, QueryProgress::default()).await?;
         let page = found(result.partial)?;

@@ -99,6 +99,16 @@ pub enum ExcessSeries {
 }
 
 impl QueryRequest {
+    /// Returns the warnings about how the query was run.
+    fn notices(&mut self) -> impl Iterator<Item = String> {
+        let loses_names = |logs: &&mut LogExpr| {
+            logs.spelling() == Spelling::Ascii && needs_unicode(logs) && !logs.to_string().is_ascii()
+        };
+        let of_names = "names beyond ASCII may match other fields until `millpond upgrade finish`";
+        let of_names = self.query.logs_mut().iter().any(loses_names).then(|| of_names.to_owned());
+        self.stale.as_ref().map(|stale| stale.notice.clone()).into_iter().chain(of_names)
+    }
+
     /// Returns a request that needs every shard, for [`QueryAdmission::evaluate`].
     pub fn complete(query: Query, scope: QueryScope) -> Self {
         let (encoding, progress) = (LabelEncoding::Folded, QueryProgress::default());
@@ -287,11 +297,7 @@ impl QueryAdmission {
             .await?;
             let is_native = request.page.is_some()
                 || matches!(request.query, Query::Overview(OverviewQuery::Trends(_) | OverviewQuery::FieldCounts(..)));
-            request
-                .query
-                .logs_mut()
-                .into_iter()
-                .try_for_each(|logs| choose_spelling(self.context(), logs, is_native))?;
+            choose_spelling(self.context(), request.query.logs_mut(), is_native)?;
             cost.wait_until_runnable().await?;
             request.progress.set_state(QueryState::Running);
             let is_restricted = request.scope.is_restricted();
@@ -426,14 +432,20 @@ impl QueryAdmission {
     }
 }
 
-/// Gives a query the Unicode spelling if a search needs it, or if its result `is_native` instead of in Loki's format. During an upgrade,
+/// Gives all pipelines of a query the Unicode spelling if one has or needs it, or if its result `is_native` instead of in Loki's format. During an upgrade,
 /// it keeps the spelling that older nodes know, or fails if it has asked for the other.
-pub(crate) fn choose_spelling(context: &NodeContext, logs: &mut LogExpr, is_native: bool) -> Result<(), QueryError> {
+pub(crate) fn choose_spelling<'q>(
+    context: &NodeContext,
+    pipelines: impl IntoIterator<Item = &'q mut LogExpr>,
+    is_native: bool,
+) -> Result<(), QueryError> {
+    let pipelines = Vec::from_iter(pipelines);
+    let has_asked = pipelines.iter().any(|logs| logs.spelling() == Spelling::Unicode);
     if context.state.cluster().version() < ClusterVersion::RECOVERY {
-        return if logs.spelling() == Spelling::Ascii { Ok(()) } else { Err(QueryError::UnicodeUnavailable) };
+        return if has_asked { Err(QueryError::UnicodeUnavailable) } else { Ok(()) };
     }
-    if is_native || needs_unicode(logs) {
-        logs.use_unicode();
+    if is_native || has_asked || pipelines.iter().any(|logs| needs_unicode(logs)) {
+        pipelines.into_iter().for_each(LogExpr::use_unicode);
     }
     Ok(())
 }

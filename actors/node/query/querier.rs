@@ -329,17 +329,17 @@ impl GatheredResults {
     }
 
     /// Merges the result and passes it to `read`. Blocking.
-    pub(super) fn into_value<T>(self, read: impl FnOnce(QueryResult) -> T) -> Result<T, QueryError> {
+    pub(super) fn into_value<T>(mut self, read: impl FnOnce(QueryResult) -> T) -> Result<T, QueryError> {
         let mut result = self.gather.finish()?;
-        result.notices.extend(self.request.stale.map(|stale| stale.notice.clone()));
+        result.notices.extend(self.request.notices());
         Ok(read(result))
     }
 
     /// Merges and encodes the response, in a time slice that `began` then. Blocking.
     pub(super) fn into_reply(self, began: Instant) -> Result<QueryReply, QueryError> {
-        let Self { request, gather, mut held, queued, since, gather_time, .. } = self;
+        let Self { mut request, gather, mut held, queued, since, gather_time, .. } = self;
         let mut answer = gather.finish()?;
-        answer.notices.extend(request.stale.as_ref().map(|stale| stale.notice.clone()));
+        answer.notices.extend(request.notices());
         if request.scope.is_restricted() {
             // Scan statistics and the number of ranges would leak information about streams that the caller may not read.
             (answer.stats, answer.parts) = (ScanStats::default(), 0);

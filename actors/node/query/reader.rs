@@ -390,6 +390,7 @@ impl ShardReader {
             node: stats.node,
             result_bytes,
             memory_bytes: self.cost.memory_limit(),
+            ..ScanOptions::default()
         };
         let begin =
             move || Ok(RunningScan { scan: ShardScan::with_options(&request, &view, options)?, held, paused: false });

@@ -25,11 +25,6 @@ impl<'a> ParsedJsonValue<'a> {
         rest.trim_start_matches(SPACE).is_empty().then_some(value)
     }
 
-    /// Parses a complete value at the start of the text, ignoring what follows.
-    pub(super) fn first(text: &'a str) -> Option<Self> {
-        Self::parse_prefix(text).filter(Self::is_complete)
-    }
-
     /// Parses a JSON value at the start of the text, even if it is truncated, ignoring what follows.
     pub(super) fn parse_prefix(text: &'a str) -> Option<Self> {
         value(&mut { text })
@@ -47,17 +42,22 @@ impl<'a> ParsedJsonValue<'a> {
         matches!(self.kind, ParsedJsonKind::Object(_))
     }
 
-    /// Flattens an object, joining nested names with `_`. Nulls and arrays are skipped.
-    pub(super) fn properties(&self) -> Vec<(String, String)> {
+    /// Flattens an object of `line`, joining nested names with `_`. Nulls and arrays are skipped, and so is a value that may be cut short.
+    pub(super) fn properties(&self, line: &str) -> Vec<(String, String)> {
         let ParsedJsonKind::Object(fields) = &self.kind else { return Vec::new() };
         let mut found = Vec::new();
         for (name, field) in fields {
+            let after =
+                line[field.raw.as_ptr().addr() - line.as_ptr().addr() + field.raw.len()..].trim_start_matches(SPACE);
+            let is_ended = after.starts_with([',', '}']);
             match &field.kind {
-                ParsedJsonKind::Text(text) => found.push((name.clone(), text.clone())),
-                ParsedJsonKind::Bare => found.push((name.clone(), field.raw.to_owned())),
-                ParsedJsonKind::Null | ParsedJsonKind::Array(_) => {}
+                ParsedJsonKind::Text(text) if is_ended || after.is_empty() => found.push((name.clone(), text.clone())),
+                ParsedJsonKind::Bare if is_ended => found.push((name.clone(), field.raw.to_owned())),
+                ParsedJsonKind::Text(_) | ParsedJsonKind::Bare | ParsedJsonKind::Null | ParsedJsonKind::Array(_) => {}
                 ParsedJsonKind::Object(_) => {
-                    found.extend(field.properties().into_iter().map(|(inner, text)| (format!("{name}_{inner}"), text)));
+                    found.extend(
+                        field.properties(line).into_iter().map(|(inner, text)| (format!("{name}_{inner}"), text)),
+                    );
                 }
             }
         }
@@ -98,7 +98,7 @@ impl<'a> ParsedJsonValue<'a> {
 /// Returns the keys and values that `| extract()` finds in a line, in order.
 pub(super) fn line_keys(line: &str) -> Vec<(String, String)> {
     if line.trim_start_matches(SPACE).starts_with('{') {
-        return ParsedJsonValue::first(line).map(|json| json.properties()).unwrap_or_default();
+        return ParsedJsonValue::parse_prefix(line).map(|json| json.properties(line)).unwrap_or_default();
     }
     logfmt_pairs(line, false, &['"']).0.into_iter().filter(|(_, value)| !value.is_empty()).collect()
 }

@@ -116,7 +116,6 @@ impl<'a> PipelineEntry<'a> {
             }
             // The generated names are all ASCII.
             PipelineStage::Unicode => {}
-            PipelineStage::ExtractOnly(_) => unreachable!("the stage has no syntax"),
             PipelineStage::Extract => {
                 line_keys(&self.line).into_iter().for_each(|(name, value)| self.extract(&name, value));
             }
@@ -148,10 +147,12 @@ impl<'a> PipelineEntry<'a> {
     fn json(&mut self, fields: &[LabelExtraction]) {
         let line = self.line.clone();
         if fields.is_empty() {
-            return match ParsedJsonValue::first(&line).filter(ParsedJsonValue::is_object) {
-                None => self.fail("JSONParserErr"),
-                Some(json) => json.properties().into_iter().for_each(|(name, value)| self.extract(&name, value)),
-            };
+            let json = ParsedJsonValue::parse_prefix(&line).filter(ParsedJsonValue::is_object);
+            json.iter().flat_map(|json| json.properties(&line)).for_each(|(name, value)| self.extract(&name, value));
+            if !json.is_some_and(|json| json.is_complete()) {
+                self.fail("JSONParserErr");
+            }
+            return;
         }
         // Undocumented: in truncated JSON, paths before the error are still found, and the first path that is not found is an error.
         let Some(json) = ParsedJsonValue::parse_prefix(&line).filter(|json| json.is_object() || json.is_list()) else {

@@ -11,6 +11,7 @@ fn request(version: u64, stage: &str) -> Versioned<DeleteRequest> {
         restriction: Vec::new(),
         ends: vec![1_000; 4],
         original: None,
+        dialect: None,
     };
     let stage = match stage {
         "hidden" => DeleteStage::Hidden(selection),

@@ -1,11 +1,15 @@
 //! Runs a LogQL log query on single records.
 
+use millpond_base::deletion::Dialect;
 use millpond_base::label::{Labels, Spelling};
+use millpond_base::record::SharedText;
+use millpond_decode::normalize::{MemberRole, VAGUE_TIME, role};
 use millpond_query::QueryError;
 use millpond_query::ast::{LogQlExpr, PipelineStage};
 use millpond_query::filters::CompiledStreamSelector;
 use millpond_query::parser::parse;
 use millpond_query::pipeline::{ERROR, LogPipeline, PipelineErrorKind, PipelineInput, ProcessedRecord};
+use millpond_query::search::needs_unicode;
 
 use super::split::{LeadingJson, has_members};
 use crate::record::PipelineRecord;
@@ -28,14 +32,15 @@ pub(super) struct RecordQuery {
     pub(super) removes_labels: bool,
 }
 
-/// Compiles stages so that the names of the fields that they extract keep their spelling.
+/// Compiles stages so that the names of the fields that they extract keep their spelling. A stored pipeline drops and redacts records, so
+/// its dialect stays the same.
 pub(super) fn compile(stages: &[PipelineStage]) -> Result<LogPipeline, QueryError> {
-    LogPipeline::new(&[stages, &[PipelineStage::Unicode]].concat())
+    LogPipeline::in_dialect(&[stages, &[PipelineStage::Unicode]].concat(), Dialect::V1)
 }
 
-/// Returns true if a query, which must be valid, has syntax that nodes before the cluster version `RECOVERY` reject.
+/// Returns true if a query, which must be valid, has names that nodes before the cluster version `RECOVERY` reject or lose.
 pub(super) fn uses_unicode(text: &str) -> bool {
-    matches!(parse(&with_selector(text)), Ok(LogQlExpr::Logs(logs)) if logs.spelling() == Spelling::Unicode)
+    matches!(parse(&with_selector(text)), Ok(LogQlExpr::Logs(logs)) if logs.spelling() == Spelling::Unicode || needs_unicode(&logs))
 }
 
 fn with_selector(text: &str) -> String {
@@ -101,6 +106,11 @@ impl RecordQuery {
         Ok(Self { selector, json, rest, unfiltered, parsed_names, handles_errors, has_parser, removes_labels })
     }
 
+    /// Returns true if a template may make the line out of the members of a document.
+    pub(super) fn formats_members(&self) -> bool {
+        self.json.as_ref().is_some_and(|json| json.formatted.is_some())
+    }
+
     pub(super) fn has_selector(&self) -> bool {
         self.selector.is_some()
     }
@@ -129,6 +139,7 @@ impl RecordQuery {
         read: impl FnOnce(&ProcessedRecord<'_>, Passes) -> T,
     ) -> Option<T> {
         let (PipelineRecord { labels, record, .. }, is_split) = (input, self.reads_as_split(input));
+        let message_key = input.message_key.as_ref().map(SharedText::as_str);
         let first = self.json.as_ref().map_or(&self.rest, |json| &json.before);
         first.leading_line_filters().matches(record.line.as_bytes()).then_some(())?;
         let hidden = if self.has_parser { input.derived_fields() } else { Vec::new() };
@@ -147,7 +158,7 @@ impl RecordQuery {
             self.rest.leading_line_filters().matches(output.line.as_bytes()).then_some(())?;
         }
         let passes = match &self.json {
-            Some(json) if is_split => json.process_split(&self.rest, &input, &mut output),
+            Some(json) if is_split => json.process_split(&self.rest, &input, message_key, &mut output),
             json => {
                 json.as_ref().is_none_or(|json| json.parser.process(input.timestamp, &mut output))
                     && self.rest.process(input.timestamp, &mut output)
@@ -156,7 +167,12 @@ impl RecordQuery {
         let error = output.fields.error().filter(|_| !self.handles_errors);
         let lacks_a_value = || self.parsed_names.iter().any(|name| name != ERROR && output.fields.get(name).is_none());
         let asks_only_if_parsed = self.handles_errors && self.parsed_names.iter().all(|name| name == ERROR);
+        // The member that became the timestamp is gone.
+        let is_time = |name: &String| {
+            matches!(role(name.as_bytes()), MemberRole::Time(..VAGUE_TIME)) && output.fields.get(name).is_none()
+        };
         if is_unparsed && asks_only_if_parsed
+            || is_split && self.parsed_names.iter().any(is_time)
             || passes && error == Some(PipelineErrorKind::LabelFilter.as_str())
             || (is_unparsed || error.is_some()) && lacks_a_value()
         {

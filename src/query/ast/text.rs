@@ -247,7 +247,7 @@ impl fmt::Display for PipelineStage {
             Self::Keep(choices) => write!(f, "| keep {}", CommaSeparated(choices)),
             Self::Decolorize => f.write_str("| decolorize"),
             Self::Search(text) => write!(f, "| search {}", QuotedLogqlString(text)),
-            Self::Extract | Self::ExtractOnly(_) => f.write_str("| extract()"),
+            Self::Extract => f.write_str("| extract()"),
             Self::Unicode => f.write_str("| unicode()"),
         }
     }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::label::Labels;
+use millpond_base::label::{Labels, Spelling};
 use millpond_base::limits::{FIELD_VALUES_HELD_MAX, FIELDS_HELD_MAX};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -130,17 +130,15 @@ pub struct DetectionParsers {
 }
 
 impl DetectionParsers {
-    pub fn new() -> Self {
-        let one =
-            |stage: PipelineStage| LogPipeline::new(&[stage]).expect("a parser without arguments always compiles");
+    pub fn new(spelling: Spelling) -> Self {
+        let one = |stage: PipelineStage| {
+            let stages = Vec::from_iter(
+                (spelling == Spelling::Unicode).then_some(PipelineStage::Unicode).into_iter().chain([stage]),
+            );
+            LogPipeline::new(&stages).expect("a parser without arguments always compiles")
+        };
         let logfmt = PipelineStage::Logfmt { strict: false, keep_empty: false, fields: Vec::new() };
         Self { json: one(PipelineStage::Json(Vec::new())), logfmt: one(logfmt) }
-    }
-}
-
-impl Default for DetectionParsers {
-    fn default() -> Self {
-        Self::new()
     }
 }
 
@@ -267,7 +265,7 @@ impl DetectedFieldAccumulator {
 
 /// Returns the JSON path in `line` that produces `label`.
 fn path_of(label: &str, line: &str) -> Vec<String> {
-    let mut paths = json_paths(line);
+    let mut paths = json_paths(line, if label.is_ascii() { Spelling::Ascii } else { Spelling::Unicode });
     let name = label.strip_suffix("_extracted").filter(|_| !paths.contains_key(label)).unwrap_or(label);
     paths.remove(name).unwrap_or_default()
 }
@@ -287,7 +285,7 @@ mod tests {
         let mut set = DetectedFieldAccumulator::new(&query(field));
         let stream = Labels::new([("app", "a")]);
         let metadata = [("detected_level", "info")];
-        lines.iter().for_each(|line| set.read(&DetectionParsers::new(), &stream, &metadata, line));
+        lines.iter().for_each(|line| set.read(&DetectionParsers::new(Spelling::Ascii), &stream, &metadata, line));
         set
     }
 

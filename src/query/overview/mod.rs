@@ -201,9 +201,12 @@ impl Query {
     /// Plans a query for the fields of the newest records (`/detected_fields`), or the values of one (`/detected_field/{name}/values`).
     pub fn detected_fields(text: &str, field: Option<String>, parameters: FieldParameters) -> Result<Self, QueryError> {
         let FieldParameters { start, end, line_limit, limit } = parameters;
-        let LogQlExpr::Logs(logs) = plan::parse_request(text)? else {
+        let LogQlExpr::Logs(mut logs) = plan::parse_request(text)? else {
             return Err(QueryError::parameter("query", text, "a log query"));
         };
+        if field.as_ref().is_some_and(|name| !name.is_ascii()) {
+            logs.use_unicode();
+        }
         if end < start {
             return Err(QueryError::parameter("end", end, "a time at or after start"));
         }

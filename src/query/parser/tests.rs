@@ -470,7 +470,8 @@ fn metric() -> impl Strategy<Value = MetricExpr> {
     ];
     leaf.prop_recursive(4, 12, 2, |inner| {
         let aggregate = (prop::sample::select(AggregateOp::ALL.to_vec()), 1..=u32::MAX, grouping(), inner.clone());
-        let texts = (text(), text(), text(), text());
+        // A source label beyond ASCII would add a stage.
+        let texts = (text(), text(), "[ -~]{0,8}", text());
         prop_oneof![
             aggregate.prop_map(|(op, parameter, grouping, inner)| MetricExpr::Aggregate {
                 op,

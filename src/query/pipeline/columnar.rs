@@ -69,10 +69,7 @@ impl ColumnarPlan {
         names = names.filter(|names| names.iter().all(|name| is_plain_name(name) || name == ERROR));
         if let Some(unwrap) = unwrap {
             names = names.filter(|_| is_plain_name(&unwrap.label) && unwrap.filters.iter().all(is_columnar));
-            if let Some(names) = &mut names {
-                names.push(unwrap.label.clone());
-                unwrap.filters.iter().for_each(|filter| filter.add_names(names));
-            }
+            names.iter_mut().for_each(|names| names.extend(unwrap.names()));
         }
         let mut plan = Self::new(pipeline, names);
         plan.parser = plan.parser.filter(|(filters, _)| *filters > 0 || plan.is_complete);
@@ -170,11 +167,8 @@ fn is_columnar(filter: &CompiledLabelFilter) -> bool {
 impl LogPipeline {
     /// Returns the first stage after the label filters on stored data, if it is `| json`, `| logfmt` or `| extract()`.
     fn structured_parser(&self) -> Option<StructuredParser<'_>> {
-        if let Some(CompiledStage::Extract) = self.steps.first() {
-            return Some(StructuredParser::Keys);
-        }
-        if let Some(CompiledStage::ExtractOnly(_)) = self.steps.first() {
-            return Some(StructuredParser::NamedKeys);
+        if let Some(CompiledStage::Extract(parser)) = self.steps.first() {
+            return Some(StructuredParser::Keys(*parser));
         }
         if let Some(CompiledStage::Json(parser)) = self.steps.first() {
             return Some(StructuredParser::Json(parser));
@@ -265,12 +259,14 @@ impl LabelColumns<'_> {
         rows: &[u32],
         mapper: &mut M,
     ) -> Result<Vec<M::Output>, BlockError> {
-        let mut out = vec![mapper.text(""); rows.len()];
+        let is_read = !rows.is_empty() && self.records.streams().iter().any(|stream| stream.labels.get(name).is_none());
+        let is_only_field = is_read && name != ERROR && self.parsed.is_none();
+        let mut out = if is_only_field { Vec::new() } else { vec![mapper.text(""); rows.len()] };
         if name == ERROR {
             for (row, out) in rows.iter().zip(&mut out).filter(|_| !self.errors.is_empty()) {
                 self.error(*row).into_iter().for_each(|error| *out = mapper.text(error.as_str()));
             }
-        } else if !rows.is_empty() && self.records.streams().iter().any(|stream| stream.labels.get(name).is_none()) {
+        } else if is_read {
             self.parsed.iter().try_for_each(|parsed| parsed.map(name, rows, mapper, &mut out))?;
             self.records.map_field(rows, &|field| is_key_of(field, name), mapper, &mut out)?;
         }
@@ -355,8 +351,9 @@ impl LabelColumns<'_> {
     /// Applies an `unwrap` clause like [`CompiledUnwrap::read`], and defers the rows with an error. Returns the values of the remaining rows.
     pub fn unwrap(&mut self, unwrap: &CompiledUnwrap) -> Result<Vec<f64>, BlockError> {
         let mut rows = std::mem::take(&mut self.rows);
-        let mut values = self.map(&unwrap.label, &rows, &mut UnwrapMapper(unwrap))?;
-        if values.iter().fold(false, |any, value| any | value.is_nan()) {
+        let mut mapper = UnwrapMapper { unwrap, has_marks: false };
+        let mut values = self.map(&unwrap.label, &rows, &mut mapper)?;
+        if mapper.has_marks && values.iter().fold(false, |any, value| any | value.is_nan()) {
             let mut kept = 0;
             for at in 0..rows.len() {
                 match values[at].to_bits() {
@@ -409,25 +406,31 @@ impl ValueMapper for TestMapper<'_> {
 const MISSING: u64 = f64::NAN.to_bits() | 1;
 const UNPARSABLE: u64 = f64::NAN.to_bits() | 2;
 
-struct UnwrapMapper<'a>(&'a CompiledUnwrap);
+struct UnwrapMapper<'a> {
+    unwrap: &'a CompiledUnwrap,
+    /// Whether it has returned one of those marks.
+    has_marks: bool,
+}
 
 impl ValueMapper for UnwrapMapper<'_> {
     type Output = f64;
 
     fn text(&mut self, value: &str) -> f64 {
-        match self.0.convert(value) {
-            Unwrapped::Missing => f64::from_bits(MISSING),
-            Unwrapped::Unparsable => f64::from_bits(UNPARSABLE),
-            Unwrapped::Value(value) => value,
-        }
+        let mark = match self.unwrap.convert(value) {
+            Unwrapped::Missing => MISSING,
+            Unwrapped::Unparsable => UNPARSABLE,
+            Unwrapped::Value(value) => return value,
+        };
+        self.has_marks = true;
+        f64::from_bits(mark)
     }
 
     #[inline]
     fn number(&mut self, value: f64) -> Option<f64> {
-        self.0.reads_numbers().then_some(value)
+        self.unwrap.reads_numbers().then_some(value)
     }
 
     fn numbers(&mut self, values: Vec<f64>) -> Option<Vec<f64>> {
-        self.0.reads_numbers().then_some(values)
+        self.unwrap.reads_numbers().then_some(values)
     }
 }

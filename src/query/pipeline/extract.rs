@@ -3,13 +3,15 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::fields::is_key_of;
+use millpond_base::deletion::Dialect;
+
 use super::json::{flatten, flatten_wanted};
 use super::logfmt::LogfmtParser;
 use super::{LabelSink, LineParseError, LineParser, PipelineErrorKind};
 
 /// Fails only if a line exceeds a per-record limit.
-pub(super) struct KeyParser;
+#[derive(Clone, Copy)]
+pub(super) struct KeyParser(pub(super) Dialect);
 
 static LOGFMT: LogfmtParser = LogfmtParser::LENIENT;
 
@@ -18,31 +20,42 @@ pub(super) fn is_json(line: &[u8]) -> bool {
     line.iter().find(|byte| !matches!(byte, b' ' | b'\t' | b'\n' | b'\r')) == Some(&b'{')
 }
 
+impl KeyParser {
+    /// Like [`LineParser::parse`], but also finds `names` beyond a limit. It may then report a key twice.
+    pub(super) fn parse_with_named<'l>(
+        &'l self,
+        line: &'l str,
+        names: &[String],
+        found: LabelSink<'_, 'l>,
+    ) -> Result<(), LineParseError> {
+        self.parse(line, found).inspect_err(|_| {
+            if self.0 != Dialect::V1 {
+                self.parse_named(line, names, found);
+            }
+        })
+    }
+}
+
 impl LineParser for KeyParser {
     fn parse<'l>(&'l self, line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
-        let parsed = if is_json(line.as_bytes()) { flatten(line, found) } else { LOGFMT.parse(line, found) };
+        let parsed = if is_json(line.as_bytes()) { flatten(line, self.0, found) } else { LOGFMT.parse(line, found) };
         parsed.or_else(|error| if error.failure == PipelineErrorKind::Limit { Err(error) } else { Ok(()) })
     }
-}
 
-/// Finds some keys, whatever else their line has or lacks.
-pub(super) struct NamedKeyParser(pub(super) Vec<String>);
-
-impl LineParser for NamedKeyParser {
-    fn parse<'l>(&'l self, line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
-        let is_wanted = |key: &str| self.0.iter().any(|name| is_key_of(key, name));
+    fn parse_named<'l>(&'l self, line: &'l str, names: &[String], found: LabelSink<'_, 'l>) {
         if is_json(line.as_bytes()) {
-            return flatten_wanted(line, &is_wanted, found);
+            flatten_wanted(line, names, found)
+        } else {
+            LOGFMT.parse_named(line, names, found)
         }
-        LOGFMT.parse(line, &mut |key, value| if is_wanted(&key) { found(key, value) } else { Ok(()) })
     }
 }
 
-/// Returns the JSON or logfmt keys of a line with their values. If a key occurs twice, the first value wins.
-pub fn line_keys(line: &str) -> BTreeMap<Cow<'_, str>, Cow<'_, str>> {
+/// Returns the JSON or logfmt keys of a line with their values: as many as a record may have labels, and those in `names`. If a key occurs
+/// twice, the first value wins.
+pub fn line_keys<'l>(line: &'l str, names: &[String]) -> BTreeMap<Cow<'l, str>, Cow<'l, str>> {
     let mut keys = BTreeMap::new();
-    // A line over a limit has no keys, as in a pipeline.
-    let _ = KeyParser.parse(line, &mut |name, value| {
+    let _ = KeyParser(Dialect::V2).parse_with_named(line, names, &mut |name, value| {
         keys.entry(name).or_insert(value);
         Ok(())
     });

@@ -19,9 +19,11 @@ pub const ERROR: &str = "__error__";
 pub const ERROR_DETAILS: &str = "__error_details__";
 
 const EXTRACTED: &str = "_extracted";
+/// A record has room for this many extracted labels from the start.
+const USUALLY_EXTRACTED: usize = 12;
 
 /// Strips the `_extracted` suffix. Returns `None` if there is none.
-pub(crate) fn unextracted(name: &str) -> Option<&str> {
+pub(super) fn unextracted(name: &str) -> Option<&str> {
     name.strip_suffix(EXTRACTED)
 }
 
@@ -40,10 +42,13 @@ pub fn matches_any_name(names: &[String], name: &str) -> bool {
 
 /// Returns true if `name` is one of the spellings of a stored field or a key.
 pub fn is_key_of(key: &str, name: &str) -> bool {
-    // The conversion keeps a final letter, which rules out most keys at once.
-    let last = key.bytes().next_back().filter(u8::is_ascii_alphabetic);
-    last.is_none_or(|last| name.as_bytes().last() == Some(&last))
-        && (label_name(key) == name || !key.is_ascii() && Spelling::Unicode.name_of(key) == name)
+    may_be_key_of(key, name) && (label_name(key) == name || !key.is_ascii() && Spelling::Unicode.name_of(key) == name)
+}
+
+/// Every spelling keeps a final letter, which rules out most keys at once.
+#[inline]
+fn may_be_key_of(key: &str, name: &str) -> bool {
+    key.bytes().next_back().filter(u8::is_ascii_alphabetic).is_none_or(|last| name.as_bytes().last() == Some(&last))
 }
 
 /// Where a label comes from.
@@ -137,7 +142,7 @@ impl<'a> RecordLabels<'a> {
             origin: LabelOrigin::Stream,
         };
         let mut fields = Self {
-            fields: Vec::with_capacity(labels.len() + metadata.len()),
+            fields: Vec::with_capacity(labels.len() + metadata.len() + USUALLY_EXTRACTED),
             labels,
             metadata,
             parsed_bytes: 0,
@@ -158,7 +163,8 @@ impl<'a> RecordLabels<'a> {
     }
 
     fn find(&self, name: &str) -> Result<usize, usize> {
-        self.fields.binary_search_by(|field| (*field.name).cmp(name))
+        // Most names differ in their first bytes, so this loop ends before a call of `memcmp` would begin.
+        self.fields.binary_search_by(|field| field.name.bytes().cmp(name.bytes()))
     }
 
     /// Like [`Self::find`], and also by the ASCII name.
@@ -264,6 +270,22 @@ impl<'a> RecordLabels<'a> {
 
     /// Sets a label extracted by a parser, unless a stage has already set that name. The first value wins, even across parsers.
     pub(super) fn extract(&mut self, name: Cow<'a, str>, value: Cow<'a, str>) -> Result<(), LabelLimitExceeded> {
+        let Some(name) = self.extracted_name(name) else { return Ok(()) };
+        self.check_limits(&name, &value)?;
+        self.put_extracted(name, value);
+        Ok(())
+    }
+
+    /// Like [`Self::extract`], for a label that the query names. The query's size bounds those.
+    pub(super) fn extract_beyond_limits(&mut self, name: Cow<'a, str>, value: Cow<'a, str>) {
+        if let Some(name) = self.extracted_name(name) {
+            self.put_extracted(name, value);
+        }
+    }
+
+    /// Returns the name of the label for a key, unless that is already set.
+    #[inline]
+    fn extracted_name(&self, name: Cow<'a, str>) -> Option<Cow<'a, str>> {
         let name = if self.spelling == Spelling::Ascii && !name.is_ascii() {
             label_name(&name).into_owned().into()
         } else {
@@ -271,15 +293,15 @@ impl<'a> RecordLabels<'a> {
         };
         let name = if self.is_taken(&name) && !mutant!(ExtractedOverStored) { extracted(&name) } else { name };
         let parsed = self.find(&name).is_ok_and(|at| self.fields[at].origin == LabelOrigin::Parsed);
-        if parsed || self.used_names.contains(&name) {
-            return Ok(());
-        }
-        self.check_limits(&name, &value)?;
+        (!parsed && !self.used_names.contains(&name)).then_some(name)
+    }
+
+    #[inline]
+    fn put_extracted(&mut self, name: Cow<'a, str>, value: Cow<'a, str>) {
         if !name.is_ascii() {
             self.aliases.push((label_name(&name).into(), name.to_string()));
         }
         self.put(RecordLabel { name, value, origin: LabelOrigin::Parsed });
-        Ok(())
     }
 
     /// Checks that another label fits within the per-record limits.
@@ -293,9 +315,11 @@ impl<'a> RecordLabels<'a> {
 
     /// Returns true if a stream label or metadata field has this name, or the name is reserved for pipeline errors.
     fn is_taken(&self, name: &str) -> bool {
-        let in_metadata = |wanted: &str| self.metadata.iter().any(|(name, _)| self.spelling.name_of(name) == wanted);
+        let in_metadata = |wanted: &str| {
+            self.metadata.iter().any(|(name, _)| may_be_key_of(name, wanted) && self.spelling.name_of(name) == wanted)
+        };
         let moved = |name: &str| self.labels.get(name).is_some() && in_metadata(name);
-        self.labels.get(name).is_some()
+        self.labels.iter().any(|(label, _)| label == name)
             || in_metadata(name)
             || name.strip_suffix(EXTRACTED).is_some_and(moved)
             || name == ERROR

@@ -1,17 +1,18 @@
 //! The `| json` parser. Extracts all scalars of a JSON object, or the values at given paths, as labels. Numbers keep their original text,
 //! and strings are copied only if they need unescaping.
 //!
-//! The line must start with a JSON object (RFC 8259) or, if paths are given, an object or array. Text after it, or after the value that a
-//! path selects, is ignored, so the line may be truncated there. If a key occurs twice in an object, the first value wins.
+//! The line must start with a JSON object (RFC 8259) or, if paths are given, an object or array. Text after it, or after the values that the
+//! paths select, is ignored, so the line may be truncated there. The values before an error are extracted too. If a key occurs twice in an
+//! object, the first value wins.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use memchr::memchr2;
-use millpond_base::label::{field_name, label_name, push_field_name};
+use millpond_base::deletion::Dialect;
+use millpond_base::label::{Spelling, field_name, push_field_name};
 use millpond_base::limits::{FIELD_BYTES_PER_RECORD_MAX, FIELDS_PER_RECORD_MAX, JSON_DEPTH_MAX};
 
-use super::fields::{LabelLimitExceeded, into_field_name};
+use super::fields::{LabelLimitExceeded, into_field_name, matches_any_name};
 use super::{LabelSink, LineParseError, LineParser, PipelineErrorKind};
 use crate::ast::LabelExtraction;
 use crate::error::QueryError;
@@ -30,6 +31,7 @@ pub(super) enum JsonValue<'a> {
 }
 
 /// A streaming JSON reader.
+#[derive(Clone)]
 pub(super) struct JsonReader<'a> {
     text: &'a str,
     at: usize,
@@ -45,10 +47,12 @@ impl<'a> JsonReader<'a> {
         Self { text, at: 0, depth: 0, lenient: false }
     }
 
+    #[inline]
     fn rest(&self) -> &'a [u8] {
         &self.text.as_bytes()[self.at..]
     }
 
+    #[cold]
     fn expected<T>(&self, what: &str) -> JsonResult<T> {
         let found = match self.text[self.at..].chars().next() {
             Some(character) => format!("{character:?}"),
@@ -59,12 +63,17 @@ impl<'a> JsonReader<'a> {
     }
 
     /// Skips whitespace and returns the next byte without consuming it.
+    #[inline]
     fn peek(&mut self) -> Option<u8> {
-        let space = self.rest().iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r')).count();
-        self.at += space;
-        self.rest().first().copied()
+        loop {
+            match self.text.as_bytes().get(self.at) {
+                Some(b' ' | b'\t' | b'\n' | b'\r') => self.at += 1,
+                next => return next.copied(),
+            }
+        }
     }
 
+    #[inline]
     fn take(&mut self, byte: u8, what: &str) -> JsonResult<()> {
         if self.peek() != Some(byte) {
             return self.expected(what);
@@ -140,6 +149,22 @@ impl<'a> JsonReader<'a> {
         self.close()
     }
 
+    /// Reads an object or an array. Calls `each` at the start of each value, and stops once it returns false.
+    fn members(&mut self, mut each: impl FnMut(&Self, Member<'_>) -> bool) -> JsonResult<()> {
+        let mut is_stopped = false;
+        let mut visit = |reader: &mut Self, member: Member<'_>| {
+            is_stopped = !each(reader, member);
+            // Only an error ends the reading.
+            let stop = || LineParseError { failure: PipelineErrorKind::Json, details: String::new() };
+            if is_stopped { Err(stop()) } else { reader.value().map(drop) }
+        };
+        let read = match self.peek() {
+            Some(b'[') => self.array(&mut |reader, index| visit(reader, Member::Index(index))),
+            Some(_) | None => self.object(&mut |reader, key| visit(reader, Member::Key(&key))),
+        };
+        if is_stopped { Ok(()) } else { read }
+    }
+
     fn enter_nested(&mut self) -> JsonResult<()> {
         self.depth += 1;
         if self.depth > JSON_DEPTH_MAX {
@@ -195,11 +220,19 @@ impl<'a> JsonReader<'a> {
     }
 
     /// Reads a string, starting at its opening quote.
+    #[inline(always)]
     fn string(&mut self) -> JsonResult<Cow<'a, str>> {
         self.at += 1;
+        let Some(end) = plain_string_len(self.rest()).map(|len| self.at + len) else { return self.any_string() };
+        let start = std::mem::replace(&mut self.at, end + 1);
+        Ok(Cow::Borrowed(&self.text[start..end]))
+    }
+
+    /// Reads the rest of a string that may have escapes or errors.
+    fn any_string(&mut self) -> JsonResult<Cow<'a, str>> {
         let mut unescaped: Option<String> = None;
         loop {
-            let Some(run) = memchr2(b'"', b'\\', self.rest()) else {
+            let Some(run) = memchr::memchr2(b'"', b'\\', self.rest()) else {
                 self.at = self.text.len();
                 return self.expected("a closing quote");
             };
@@ -267,6 +300,24 @@ impl<'a> JsonReader<'a> {
     }
 }
 
+/// Returns the position of the closing quote, if no backslash or control character precedes it and it is not in the last few bytes. Most
+/// strings are too short for a vectorized search, so this tests eight bytes at a time.
+#[inline]
+fn plain_string_len(text: &[u8]) -> Option<usize> {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    for (start, word) in (0..).step_by(8).zip(text.as_chunks().0) {
+        // The lowest byte that is below `bound` gets its top bit set. A borrow can mark higher ones too.
+        let below = |word: u64, bound: u8| word.wrapping_sub(ONES * u64::from(bound)) & !word & (ONES << 7);
+        let word = u64::from_le_bytes(*word);
+        let equal = |byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
+        let special = equal(b'"') | equal(b'\\') | below(word, b' ');
+        if special != 0 {
+            return Some(start + special.trailing_zeros() as usize / 8).filter(|at| text[*at] == b'"');
+        }
+    }
+    None
+}
+
 /// Unescapes a quoted string. Returns `None` if it has an invalid JSON escape.
 pub(super) fn unescaped(quoted: &str) -> Option<Cow<'_, str>> {
     JsonReader { text: quoted, at: 0, depth: 0, lenient: true }.string().ok()
@@ -277,6 +328,23 @@ pub(super) fn unescaped(quoted: &str) -> Option<Cow<'_, str>> {
 enum JsonPathStep {
     Key(String),
     Index(usize),
+}
+
+/// The key of an object's member, or the index of an array's item.
+#[derive(Clone, Copy, PartialEq)]
+enum Member<'k> {
+    Key(&'k str),
+    Index(usize),
+}
+
+impl JsonPathStep {
+    #[inline]
+    fn selects(&self, member: Member<'_>) -> bool {
+        match self {
+            Self::Key(key) => member == Member::Key(key),
+            Self::Index(index) => member == Member::Index(*index),
+        }
+    }
 }
 
 /// A JSON path such as `a.b[0]["c d"]`.
@@ -326,36 +394,28 @@ impl JsonPath {
         }
     }
 
-    /// Returns the value at the path, if any.
-    fn find<'a>(parts: &[JsonPathStep], reader: &mut JsonReader<'a>) -> JsonResult<Option<JsonValue<'a>>> {
-        let Some((part, rest)) = parts.split_first() else { return reader.value().map(Some) };
+    /// Returns the value at the path, unless it is absent or a syntax error comes first.
+    fn find<'a>(parts: &[JsonPathStep], mut reader: JsonReader<'a>) -> Option<JsonValue<'a>> {
+        let Some((part, rest)) = parts.split_first() else { return reader.value().ok() };
         let mut found = None;
-        let mut met = false;
-        let mut visit = |reader: &mut JsonReader<'a>, here: bool| {
-            if here && !met {
-                met = true;
-                found = Self::find(rest, reader)?;
-                Ok(())
-            } else {
-                reader.value().map(|_| ())
-            }
-        };
-        let read = match (part, reader.peek()) {
-            (JsonPathStep::Key(wanted), Some(b'{')) => reader.object(&mut |reader, key| visit(reader, key == *wanted)),
-            (JsonPathStep::Index(wanted), Some(b'[')) => reader.array(&mut |reader, at| visit(reader, at == *wanted)),
-            (JsonPathStep::Key(_) | JsonPathStep::Index(_), _) => reader.value().map(|_| ()),
-        };
-        // Ignore JSON syntax errors that come after the value was found.
-        if found.is_none() { read.map(|()| None) } else { Ok(found) }
+        let _ = reader.members(|reader, member| {
+            let is_here = part.selects(member);
+            found = is_here.then(|| Self::find(rest, reader.clone())).flatten();
+            !is_here
+        });
+        found
     }
 }
 
 /// The `| json` stage, with or without paths.
-pub(super) struct JsonParser(Vec<(String, JsonPath)>);
+pub(super) struct JsonParser {
+    paths: Vec<(String, JsonPath)>,
+    dialect: Dialect,
+}
 
 impl JsonParser {
     /// Compiles a `| json` stage. Returns a parse error if a JSON path is invalid.
-    pub(super) fn new(extractions: &[LabelExtraction]) -> Result<Self, QueryError> {
+    pub(super) fn new(extractions: &[LabelExtraction], dialect: Dialect) -> Result<Self, QueryError> {
         let path = |LabelExtraction { label, expression }: &LabelExtraction| {
             let is_key = label == expression && !label.is_ascii();
             Ok((
@@ -363,35 +423,47 @@ impl JsonParser {
                 if is_key { JsonPath(vec![JsonPathStep::Key(label.clone())]) } else { JsonPath::new(expression)? },
             ))
         };
-        extractions.iter().map(path).collect::<Result<_, _>>().map(Self)
+        extractions.iter().map(path).collect::<Result<_, _>>().map(|paths| Self { paths, dialect })
     }
 
     /// Returns the object keys in the paths.
     pub(super) fn keys(&self) -> impl Iterator<Item = &str> {
-        let steps = self.0.iter().flat_map(|(_, JsonPath(steps))| steps);
+        let steps = self.paths.iter().flat_map(|(_, JsonPath(steps))| steps);
         steps.filter_map(|step| if let JsonPathStep::Key(key) = step { Some(key.as_str()) } else { None })
     }
 }
 
 impl LineParser for JsonParser {
     fn parse<'l>(&'l self, line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
-        if self.0.is_empty() {
-            return flatten(line, found);
+        if self.paths.is_empty() {
+            return flatten(line, self.dialect, found);
         }
-        for (label, JsonPath(path)) in &self.0 {
-            let mut reader = JsonReader::new(line);
-            if !matches!(reader.peek(), Some(b'{' | b'[')) {
-                return reader.expected("an object");
+        // For each path, whether its first step has been met, and its value.
+        let mut values: Vec<(bool, Option<JsonValue<'l>>)> = self.paths.iter().map(|_| (false, None)).collect();
+        let mut missing = values.len();
+        let mut read = JsonReader::new(line).members(|reader, member| {
+            for ((_, JsonPath(steps)), (is_met, value)) in self.paths.iter().zip(&mut values) {
+                if !*is_met && steps[0].selects(member) {
+                    (*is_met, *value) = (true, JsonPath::find(&steps[1..], reader.clone()));
+                    missing -= usize::from(value.is_some());
+                }
             }
-            let value = JsonPath::find(path, &mut reader)?;
-            let value = match value {
-                Some(JsonValue::Text(text)) => text,
-                Some(JsonValue::Plain(text) | JsonValue::Nested(text)) => Cow::Borrowed(text),
-                Some(JsonValue::Null) | None => continue,
-            };
-            found(Cow::Borrowed(label), value)?;
+            missing > 0
+        });
+        for ((label, _), (_, value)) in self.paths.iter().zip(values) {
+            match value {
+                Some(JsonValue::Text(text)) => found(Cow::Borrowed(label), text)?,
+                Some(JsonValue::Plain(text) | JsonValue::Nested(text)) => found(Cow::Borrowed(label), text.into())?,
+                Some(JsonValue::Null) => {}
+                // A syntax error counts only if it hides a value.
+                None => std::mem::replace(&mut read, Ok(()))?,
+            }
         }
         Ok(())
+    }
+
+    fn parse_named<'l>(&'l self, line: &'l str, names: &[String], found: LabelSink<'_, 'l>) {
+        if self.paths.is_empty() { flatten_wanted(line, names, found) } else { drop(self.parse(line, found)) }
     }
 }
 
@@ -399,44 +471,45 @@ impl LineParser for JsonParser {
 #[derive(Default)]
 struct FlattenedObject<'l, 'w> {
     /// If set, other names are skipped.
-    is_wanted: Option<&'w dyn Fn(&str) -> bool>,
+    wanted: Option<&'w [String]>,
     scalars: Vec<(Cow<'l, str>, Cow<'l, str>)>,
     bytes: usize,
     /// The keys that lead to the nested object being read, joined with `_`. Empty at the top level.
     prefix: String,
 }
 
-/// Extracts the scalars of an object, joining nested keys with `_`. Skips arrays and `null`.
-pub(super) fn flatten<'l>(line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
+/// Extracts the scalars of an object up to the first error, joining nested keys with `_`. Skips arrays and `null`.
+pub(super) fn flatten<'l>(line: &'l str, dialect: Dialect, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
     let mut flat = FlattenedObject::default();
-    flat.read(line)?;
-    flat.scalars.into_iter().try_for_each(|(name, value)| Ok(found(name, value)?))
+    let read = flat.read(line);
+    if read.is_ok() || dialect != Dialect::V1 {
+        flat.scalars.into_iter().try_for_each(|(name, value)| found(name, value))?;
+    }
+    read
 }
 
-/// Like [`flatten`], for some names, up to the first syntax error.
-pub(super) fn flatten_wanted<'l>(
-    line: &'l str,
-    is_wanted: &dyn Fn(&str) -> bool,
-    found: LabelSink<'_, 'l>,
-) -> Result<(), LineParseError> {
-    let mut flat = FlattenedObject { is_wanted: Some(is_wanted), ..FlattenedObject::default() };
-    if flat.read(line).is_err() {
-        // A number at the end of the line may have lost digits.
-        flat.scalars.pop_if(|(_, value)| value.as_bytes().as_ptr_range().end == line.as_bytes().as_ptr_range().end);
-    }
-    flat.scalars.into_iter().try_for_each(|(name, value)| Ok(found(name, value)?))
+/// Like [`flatten`], for some names.
+pub(super) fn flatten_wanted<'l>(line: &'l str, names: &[String], found: LabelSink<'_, 'l>) {
+    let mut flat = FlattenedObject { wanted: Some(names), ..FlattenedObject::default() };
+    let _ = flat.read(line);
+    let _ = flat.scalars.into_iter().try_for_each(|(name, value)| found(name, value));
 }
 
 /// Maps each label that a plain `| json` would extract to its JSON path. Stops at the first syntax error.
-pub(crate) fn paths(line: &str) -> BTreeMap<String, Vec<String>> {
+pub(crate) fn paths(line: &str, spelling: Spelling) -> BTreeMap<String, Vec<String>> {
     type JsonPathsByLabel = BTreeMap<String, Vec<String>>;
-    fn walk(reader: &mut JsonReader<'_>, path: &mut Vec<String>, paths: &mut JsonPathsByLabel) -> JsonResult<()> {
+    fn walk(
+        reader: &mut JsonReader<'_>,
+        spelling: Spelling,
+        path: &mut Vec<String>,
+        paths: &mut JsonPathsByLabel,
+    ) -> JsonResult<()> {
         reader.object(&mut |reader, key| {
             path.push(key.into_owned());
             if reader.peek() == Some(b'{') {
-                walk(reader, path, paths)?;
+                walk(reader, spelling, path, paths)?;
             } else if !matches!(reader.value()?, JsonValue::Null | JsonValue::Nested(_)) {
-                paths.entry(label_name(&path.join("_")).into_owned()).or_insert_with(|| path.clone());
+                paths.entry(spelling.name_of(&path.join("_")).into_owned()).or_insert_with(|| path.clone());
             }
             path.pop();
             Ok(())
@@ -444,7 +517,7 @@ pub(crate) fn paths(line: &str) -> BTreeMap<String, Vec<String>> {
     }
     let mut paths = JsonPathsByLabel::new();
     // On a syntax error, keep the paths found so far.
-    let _ = walk(&mut JsonReader::new(line), &mut Vec::new(), &mut paths);
+    let _ = walk(&mut JsonReader::new(line), spelling, &mut Vec::new(), &mut paths);
     paths
 }
 
@@ -457,7 +530,10 @@ impl<'l> FlattenedObject<'l, '_> {
                 self.prefix.clear();
                 Ok(())
             }
-            Some(_) | None => self.add(into_field_name(key), reader.value()?),
+            Some(_) | None => {
+                let (name, value) = (into_field_name(key), scalar(reader)?);
+                value.filter(|_| self.wants(&name)).map_or(Ok(()), |value| self.add(name, value))
+            }
         })
     }
 
@@ -466,30 +542,29 @@ impl<'l> FlattenedObject<'l, '_> {
             let end = self.prefix.len();
             self.prefix.push('_');
             push_field_name(&mut self.prefix, &key);
-            match reader.peek() {
-                Some(b'{') => self.nested(reader)?,
-                Some(_) | None => {
-                    let value = reader.value()?;
-                    if !matches!(value, JsonValue::Null | JsonValue::Nested(_)) {
-                        self.add(Cow::Owned(self.prefix.clone()), value)?;
-                    }
-                }
+            if reader.peek() == Some(b'{') {
+                self.nested(reader)?;
+            } else if let Some(value) = scalar(reader)?.filter(|_| self.wants(&self.prefix)) {
+                self.add(Cow::Owned(self.prefix.clone()), value)?;
             }
             self.prefix.truncate(end);
             Ok(())
         })
     }
 
-    /// Adds a scalar. Checks the per-record limits as it goes, to bound memory use.
-    fn add(&mut self, name: Cow<'l, str>, value: JsonValue<'l>) -> JsonResult<()> {
-        let value = match value {
-            JsonValue::Text(text) => text,
-            JsonValue::Plain(text) => Cow::Borrowed(text),
-            JsonValue::Null | JsonValue::Nested(_) => return Ok(()),
+    #[inline]
+    fn wants(&self, name: &str) -> bool {
+        // The lengths are compared first, because all keys of an object may share a very long prefix.
+        let is_named = |wanted: &[String]| {
+            wanted.iter().any(|wanted| name.len() <= size_of::<char>() * wanted.len())
+                && matches_any_name(wanted, name)
+                && self.scalars.iter().all(|(known, _)| known != name)
         };
-        if name.is_empty() || self.is_wanted.is_some_and(|is_wanted| !is_wanted(&name)) {
-            return Ok(());
-        }
+        !name.is_empty() && self.wanted.is_none_or(is_named)
+    }
+
+    /// Adds a scalar. Checks the per-record limits as it goes, to bound memory use.
+    fn add(&mut self, name: Cow<'l, str>, value: Cow<'l, str>) -> JsonResult<()> {
         self.bytes += name.len() + value.len();
         if self.bytes > FIELD_BYTES_PER_RECORD_MAX {
             return Err(LabelLimitExceeded::Bytes.into());
@@ -500,4 +575,14 @@ impl<'l> FlattenedObject<'l, '_> {
         self.scalars.push((name, value));
         Ok(())
     }
+}
+
+/// Reads the value of a member. Returns it if it is a scalar that an error has not cut short, as in `"ms":12` at the end of a line.
+#[inline]
+fn scalar<'l>(reader: &mut JsonReader<'l>) -> JsonResult<Option<Cow<'l, str>>> {
+    Ok(match (reader.value()?, reader.peek()) {
+        (JsonValue::Text(text), Some(b',' | b'}') | None) => Some(text),
+        (JsonValue::Plain(text), Some(b',' | b'}')) => Some(Cow::Borrowed(text)),
+        (JsonValue::Text(_) | JsonValue::Plain(_) | JsonValue::Null | JsonValue::Nested(_), _) => None,
+    })
 }

@@ -222,8 +222,8 @@ fn roles(parser: StructuredParser<'_>, template: &[u8]) -> Option<Vec<VariableRo
     }
     match parser {
         StructuredParser::Json(_) => json_roles(template),
-        StructuredParser::Keys | StructuredParser::NamedKeys if is_json(template) => json_roles(template),
-        StructuredParser::Keys | StructuredParser::NamedKeys => logfmt_roles(template, true),
+        StructuredParser::Keys(_) if is_json(template) => json_roles(template),
+        StructuredParser::Keys(_) => logfmt_roles(template, true),
         StructuredParser::Logfmt(_) => logfmt_roles(template, false),
     }
 }

@@ -27,26 +27,27 @@ use std::sync::Arc;
 
 pub use columnar::{ColumnarPlan, LabelColumns};
 pub use extract::line_keys;
+pub(super) use fields::is_plain_name;
 pub use fields::{
     ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels, is_key_of, matches_any_name, visible_name,
 };
-pub(super) use fields::{is_plain_name, unextracted};
 pub(super) use json::paths as json_paths;
 pub use required::{ChunkFilters, RequiredContent};
 pub use unwrap::CompiledUnwrap;
 
-use super::ast::PipelineStage;
+use super::ast::{LabelAssignmentValue, LabelFormat, LabelGrouping, PipelineStage};
 use super::capture::PatternExpr;
 use super::error::{ParseErrorKind, QueryError};
 use super::filters::{LineFilters, invalid_argument};
 use super::lexer::TextPosition;
-use extract::{KeyParser, NamedKeyParser};
+use extract::KeyParser;
 use fields::LabelLimitExceeded;
 use format::{KeepOrDropStage, LabelFormatter, LineFormatter};
 use json::JsonParser;
 use labels::CompiledLabelFilter;
 use logfmt::LogfmtParser;
-use millpond_base::label::{Labels, Spelling};
+use millpond_base::deletion::Dialect;
+use millpond_base::label::{Labels, Spelling, is_field_name_char};
 use millpond_base::limits::QUERY_REGEXES_MAX;
 use regexp::RegexpParser;
 use search::CompiledSearch;
@@ -85,6 +86,12 @@ struct LineParseError {
 trait LineParser {
     /// Calls `sink` for each label in order. Fails if the line is malformed or exceeds a per-record limit.
     fn parse<'l>(&'l self, line: &'l str, sink: LabelSink<'_, 'l>) -> Result<(), LineParseError>;
+
+    /// Like [`Self::parse`], for only the labels in `names`, however many others the line has. `parse` reports the errors.
+    fn parse_named<'l>(&'l self, line: &'l str, names: &[String], sink: LabelSink<'_, 'l>) {
+        let _ =
+            self.parse(line, &mut |key, value| if matches_any_name(names, &key) { sink(key, value) } else { Ok(()) });
+    }
 }
 
 impl From<LabelLimitExceeded> for LineParseError {
@@ -99,21 +106,29 @@ impl<'a> ProcessedRecord<'a> {
         Self { line: Cow::Borrowed(record.line), fields: RecordLabels::new(record.labels, record.metadata, spelling) }
     }
 
-    fn parse(&mut self, parser: &'a impl LineParser) {
-        if let Err(LineParseError { failure, details }) = self.try_parse(parser) {
+    fn parse(&mut self, parser: &'a impl LineParser, named: &[String]) {
+        if let Err(LineParseError { failure, details }) = self.try_parse(parser, named) {
             self.fields.set_error(failure, details);
         }
     }
 
-    fn try_parse(&mut self, parser: &'a impl LineParser) -> Result<(), LineParseError> {
+    /// The record keeps the labels that fit within its limits, and those in `named`.
+    fn try_parse(&mut self, parser: &'a impl LineParser, named: &[String]) -> Result<(), LineParseError> {
         let Self { line, fields } = self;
-        match line {
+        let parsed = match line {
             Cow::Borrowed(line) => parser.parse(line, &mut |name, value| fields.extract(name, value)),
             // An earlier stage rewrote the line and a later one may replace it again, so the extracted labels must be copied instead of
             // borrowing from it.
             Cow::Owned(line) => parser
                 .parse(line, &mut |name, value| fields.extract(name.into_owned().into(), value.into_owned().into())),
+        };
+        if !named.is_empty() && parsed.as_ref().is_err_and(|error| error.failure == PipelineErrorKind::Limit) {
+            parser.parse_named(line, named, &mut |name, value| {
+                fields.extract_beyond_limits(name.into_owned().into(), value.into_owned().into());
+                Ok(())
+            });
         }
+        parsed
     }
 }
 
@@ -130,8 +145,7 @@ enum CompiledStage {
     LabelFormat(LabelFormatter),
     Keep(KeepOrDropStage),
     Decolorize,
-    Extract,
-    ExtractOnly(NamedKeyParser),
+    Extract(KeyParser),
 }
 
 /// A parser of lines that consist of keys and values.
@@ -140,9 +154,7 @@ enum StructuredParser<'a> {
     Json(&'a JsonParser),
     Logfmt(&'a LogfmtParser),
     /// `| extract()`
-    Keys,
-    /// Like `Keys`, but leaves malformed JSON to the full pipeline.
-    NamedKeys,
+    Keys(KeyParser),
 }
 
 /// The `| pattern` parser.
@@ -167,7 +179,10 @@ pub struct LogPipeline {
     stored_filters: Vec<CompiledLabelFilter>,
     names: Vec<String>,
     steps: Vec<CompiledStage>,
+    /// The labels that the query names. Parsers extract them even from a line with more keys than a record may have labels.
+    named: Vec<String>,
     spelling: Spelling,
+    dialect: Dialect,
 }
 
 impl LogPipeline {
@@ -176,6 +191,11 @@ impl LogPipeline {
     /// # Errors
     /// `QueryError::Parse` if a regex, pattern or template is invalid, or the templates contain too many regexes.
     pub fn new(stages: &[PipelineStage]) -> Result<Self, QueryError> {
+        Self::in_dialect(stages, Dialect::default())
+    }
+
+    /// Like [`Self::new`], for a stored query.
+    pub fn in_dialect(stages: &[PipelineStage], dialect: Dialect) -> Result<Self, QueryError> {
         // Line filters before the first stage that may rewrite the line see the stored line, so they can run first.
         let written = stages.iter().position(writes_line).unwrap_or(stages.len());
         let is_filter = |stage: &&PipelineStage| matches!(stage, PipelineStage::Filter(_));
@@ -183,7 +203,8 @@ impl LogPipeline {
         let leading: Vec<PipelineStage> = before.iter().filter(is_filter).cloned().collect();
         let rest = before.iter().filter(|stage| !is_filter(stage)).chain(after);
         let rest = rest.filter(|stage| !matches!(stage, PipelineStage::Search(_) | PipelineStage::Unicode));
-        let steps: Vec<CompiledStage> = rest.map(CompiledStage::new).collect::<Result<_, _>>()?;
+        let steps: Vec<CompiledStage> =
+            rest.map(|stage| CompiledStage::new(stage, dialect)).collect::<Result<_, _>>()?;
         if steps.iter().map(CompiledStage::regexes_of_templates).sum::<usize>() > QUERY_REGEXES_MAX {
             let cause =
                 ParseErrorKind::TooMany { what: "regular expressions in templates".to_owned(), max: QUERY_REGEXES_MAX };
@@ -196,8 +217,36 @@ impl LogPipeline {
         let mut names = Vec::new();
         stored_filters.iter().for_each(|condition| condition.add_names(&mut names));
         let spelling = PipelineStage::spelling_of(stages);
-        let search = CompiledSearch::new(stages, spelling)?.map(Arc::new);
-        Ok(Self { leading_line_filters: LineFilters::new(&leading)?, search, stored_filters, names, steps, spelling })
+        let search = CompiledSearch::new(stages, spelling, KeyParser(dialect))?.map(Arc::new);
+        let (leading_line_filters, named) = (LineFilters::new(&leading)?, Vec::new());
+        let pipeline = Self { leading_line_filters, search, stored_filters, names, steps, named, spelling, dialect };
+        if dialect == Dialect::V1 {
+            return Ok(pipeline);
+        }
+        let (filtered, formatted) =
+            (pipeline.filtered_names().0, Vec::from_iter(stages.iter().flat_map(formatted_names)));
+        Ok(pipeline.naming(&filtered).naming(&formatted))
+    }
+
+    /// Compiles the stages of a metric query.
+    pub fn of_metric(
+        stages: &[PipelineStage],
+        unwrap: Option<&CompiledUnwrap>,
+        grouping: Option<&LabelGrouping>,
+    ) -> Result<Self, QueryError> {
+        let by = if let Some(LabelGrouping::By(names)) = grouping { names.as_slice() } else { &[] };
+        Ok(Self::new(stages)?.naming(by).naming(&unwrap.map(CompiledUnwrap::names).unwrap_or_default()))
+    }
+
+    /// Declares labels that the query reads after the last stage.
+    #[must_use]
+    pub fn naming(mut self, names: &[String]) -> Self {
+        self.named.extend_from_slice(names);
+        self
+    }
+
+    pub fn dialect(&self) -> Dialect {
+        self.dialect
     }
 
     pub fn spelling(&self) -> Spelling {
@@ -239,7 +288,7 @@ impl LogPipeline {
     #[inline]
     pub fn process<'a>(&'a self, timestamp: i64, record: &mut ProcessedRecord<'a>) -> bool {
         self.stored_filters.iter().all(|condition| condition.matches(&mut record.fields))
-            && self.steps.iter().all(|step| step.run(timestamp, record))
+            && self.steps.iter().all(|step| step.run(timestamp, record, &self.named))
     }
 
     /// Returns the names that the label filters read, and how many of them come before the first parser or formatter.
@@ -252,6 +301,25 @@ impl LogPipeline {
         }
         (names, self.names.len())
     }
+}
+
+/// Returns the labels that a formatter may read: those that it renames, and the words after a dot in its templates.
+fn formatted_names(stage: &PipelineStage) -> Vec<String> {
+    let of_template = |text: &str| -> Vec<String> {
+        text.split('.')
+            .skip(1)
+            .filter_map(|rest| rest.split(|sign| !is_field_name_char(sign)).next())
+            .map(str::to_owned)
+            .collect()
+    };
+    let of_format = |format: &LabelFormat| match &format.source {
+        LabelAssignmentValue::Rename(name) => vec![name.clone()],
+        LabelAssignmentValue::Template(text) => of_template(text),
+    };
+    if let PipelineStage::LabelFormat(formats) = stage {
+        return formats.iter().flat_map(of_format).collect();
+    }
+    if let PipelineStage::LineFormat(text) = stage { of_template(text) } else { Vec::new() }
 }
 
 /// Returns true if the stage may rewrite the line.
@@ -269,16 +337,15 @@ fn writes_line(stage: &PipelineStage) -> bool {
         | PipelineStage::Keep(_)
         | PipelineStage::Search(_)
         | PipelineStage::Unicode
-        | PipelineStage::ExtractOnly(_)
         | PipelineStage::Extract => false,
     }
 }
 
 impl CompiledStage {
-    fn new(stage: &PipelineStage) -> Result<Self, QueryError> {
+    fn new(stage: &PipelineStage, dialect: Dialect) -> Result<Self, QueryError> {
         Ok(match stage {
             PipelineStage::Filter(_) => Self::Filter(LineFilters::new(std::slice::from_ref(stage))?),
-            PipelineStage::Json(extractions) => Self::Json(JsonParser::new(extractions)?),
+            PipelineStage::Json(extractions) => Self::Json(JsonParser::new(extractions, dialect)?),
             PipelineStage::Logfmt { strict, keep_empty, fields } => {
                 Self::Logfmt(LogfmtParser::new(*strict, *keep_empty, fields))
             }
@@ -293,8 +360,7 @@ impl CompiledStage {
             PipelineStage::Drop(choices) => Self::Keep(KeepOrDropStage::new(choices, false)?),
             PipelineStage::Keep(choices) => Self::Keep(KeepOrDropStage::new(choices, true)?),
             PipelineStage::Decolorize => Self::Decolorize,
-            PipelineStage::Extract => Self::Extract,
-            PipelineStage::ExtractOnly(names) => Self::ExtractOnly(NamedKeyParser(names.clone())),
+            PipelineStage::Extract => Self::Extract(KeyParser(dialect)),
             PipelineStage::Search(_) | PipelineStage::Unicode => {
                 unreachable!("these stages apply to the whole pipeline")
             }
@@ -314,27 +380,25 @@ impl CompiledStage {
             | Self::Labels(_)
             | Self::Keep(_)
             | Self::Decolorize
-            | Self::ExtractOnly(_)
-            | Self::Extract => 0,
+            | Self::Extract(_) => 0,
         }
     }
 
     /// Runs the stage. Returns false if it drops the record.
-    fn run<'a>(&'a self, timestamp: i64, record: &mut ProcessedRecord<'a>) -> bool {
+    fn run<'a>(&'a self, timestamp: i64, record: &mut ProcessedRecord<'a>, named: &[String]) -> bool {
         match self {
             Self::Filter(filters) => return filters.matches(record.line.as_bytes()),
             Self::Labels(condition) => return condition.matches(&mut record.fields),
-            Self::Json(parser) => record.parse(parser),
-            Self::Logfmt(parser) => record.parse(parser),
-            Self::Pattern(parser) => record.parse(parser),
-            Self::Regexp(parser) => record.parse(parser),
+            Self::Json(parser) => record.parse(parser, named),
+            Self::Logfmt(parser) => record.parse(parser, named),
+            Self::Pattern(parser) => record.parse(parser, named),
+            Self::Regexp(parser) => record.parse(parser, named),
             Self::Unpack => unpack::unpack(record),
             Self::LineFormat(writer) => writer.write(timestamp, record),
             Self::LabelFormat(writer) => writer.write(timestamp, record),
             Self::Keep(keep) => keep.apply(&mut record.fields),
             Self::Decolorize => format::decolorize(&mut record.line),
-            Self::Extract => drop(record.try_parse(&KeyParser)),
-            Self::ExtractOnly(parser) => drop(record.try_parse(parser)),
+            Self::Extract(parser) => drop(record.try_parse(parser, named)),
         }
         true
     }

@@ -16,9 +16,8 @@ use millpond_block::records::RecordReader;
 use millpond_block::selection::RowSelection;
 use millpond_block::{BlockError, LineTemplates, ValueMapper};
 
-use super::extract::{KeyParser, is_json};
+use super::extract::is_json;
 use super::fields::{LabelLimitExceeded, PipelineErrorKind};
-use super::json::flatten;
 use super::layout::{LayoutCache, LayoutScope, TemplateLayout};
 use super::{LineParser, StructuredParser};
 
@@ -40,7 +39,7 @@ pub(super) struct Projection<'a> {
 pub(super) enum ProjectionOutcome {
     /// The line was parsed, possibly with an error.
     Parsed(Option<PipelineErrorKind>),
-    /// The line is near a per-record limit, or cut off, so only the full pipeline can tell its labels.
+    /// The line is near a per-record limit, so only the full pipeline can tell its labels.
     NearLimit,
 }
 
@@ -51,7 +50,7 @@ impl Projection<'_> {
         let named = match self.parser {
             StructuredParser::Json(parser) => parser.keys().any(has_digit),
             StructuredParser::Logfmt(parser) => parser.keys().any(has_digit),
-            StructuredParser::Keys | StructuredParser::NamedKeys => false,
+            StructuredParser::Keys(_) => false,
         };
         named || self.names.iter().any(|name| has_digit(name))
     }
@@ -63,7 +62,7 @@ impl Projection<'_> {
             && match self.parser {
                 StructuredParser::Json(_) => false,
                 StructuredParser::Logfmt(parser) => parser.is_plain(),
-                StructuredParser::Keys | StructuredParser::NamedKeys => !is_json(line.as_bytes()),
+                StructuredParser::Keys(_) => !is_json(line.as_bytes()),
             };
         let (mut labels, mut bytes, mut found) = (0, 0, Vec::new());
         let mut sink = |name: Cow<'_, str>, value: Cow<'_, str>| {
@@ -83,14 +82,14 @@ impl Projection<'_> {
         let parsed = match self.parser {
             StructuredParser::Json(parser) => parser.parse(line, &mut sink),
             StructuredParser::Logfmt(parser) => parser.parse(line, &mut sink),
-            StructuredParser::NamedKeys if is_json(line.as_bytes()) => flatten(line, &mut sink),
-            StructuredParser::Keys | StructuredParser::NamedKeys => KeyParser.parse(line, &mut sink),
+            StructuredParser::Keys(parser) if may_stop => parser.parse(line, &mut sink),
+            // A search has no full pipeline to fall back on.
+            StructuredParser::Keys(parser) => parser.parse_with_named(line, self.names, &mut sink),
         };
         match parsed.err().map(|error| error.failure) {
             _ if may_stop => ProjectionOutcome::Parsed(None),
             _ if labels > EXTRACTED_MAX || bytes > EXTRACTED_BYTES_MAX => ProjectionOutcome::NearLimit,
             Some(PipelineErrorKind::Limit) => ProjectionOutcome::NearLimit,
-            Some(_) if matches!(self.parser, StructuredParser::NamedKeys) => ProjectionOutcome::NearLimit,
             error => ProjectionOutcome::Parsed(error),
         }
     }

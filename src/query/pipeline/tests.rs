@@ -160,7 +160,7 @@ fn json_extracts_values_by_path() {
 
 #[test]
 fn json_sets_an_error_if_the_line_does_not_start_with_a_complete_object() {
-    for line in ["INFO GET /", "", "[1]", "3", r#"{"a":1"#, r#"{"a":1,}"#, "{\"a\":\"\t\"}", r#"{"a":01}"#] {
+    for line in ["INFO GET /", "", "[1]", "3", r#"{"a":1"#, r#"{"a":2x}"#, "{\"a\":\"\t\"}", r#"{"a":01}"#] {
         let found = found(&[json()], line);
         assert_eq!(error_of(&found), Some("JSONParserErr"), "{line}");
         assert_eq!(found.len(), 2, "{line}: {found:?}");
@@ -174,6 +174,39 @@ fn json_sets_an_error_if_the_line_does_not_start_with_a_complete_object() {
     // Text after the object, or after the value that a path selects, is ignored.
     assert_eq!(found(&[json()], r#"{"a":1} x"#), pairs(&[("a", "1")]));
     assert_eq!(found(&[paths], r#"{"a":1,"b":"cu"#), pairs(&[("a", "1")]));
+}
+
+#[test]
+fn json_extracts_the_whole_values_before_an_error() {
+    for line in [r#"{"a":1,"b":{"c":"d","e":"cu"#, r#"{"a":1,"b":{"c":"d""#, r#"{"a":1,"b":{"c":"d"},"e":NaN,"f":2}"#] {
+        let found = found(&[json()], line);
+        assert_eq!(
+            (error_of(&found), &found[2..]),
+            (Some("JSONParserErr"), &*pairs(&[("a", "1"), ("b_c", "d")])),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn a_label_that_the_query_names_is_extracted_beyond_the_limit() {
+    let many = |pair: fn(usize) -> String| (0..FIELDS_PER_RECORD_MAX + 9).map(pair).collect::<String>();
+    let (object, pairs) = (many(|at| format!(r#""k{at}":1,"#)), many(|at| format!("k{at}=1 ")));
+    let (object, pairs) = (format!(r#"{{{object}"a":{{"b":7}}}}"#), format!("{pairs}a.b=7"));
+    let filter = PipelineStage::Labels(LabelFilter::Text(matcher("a_b", LabelMatchOp::Equal, "7")));
+    let extract = || PipelineStage::Extract;
+    for (parser, line) in
+        [(json(), &object), (extract(), &object), (logfmt(false, false, &[]), &pairs), (extract(), &pairs)]
+    {
+        let (stages, labels) = ([parser, filter.clone()], none());
+        let passes = |dialect| {
+            let input = PipelineInput { timestamp: 7, line, labels: &labels, metadata: &[] };
+            LogPipeline::in_dialect(&stages, dialect).unwrap().run(&input).is_some()
+        };
+        assert_eq!([Dialect::V1, Dialect::V2].map(passes), [false, true], "{stages:?}");
+        let formatted = [stages[0].clone(), PipelineStage::LineFormat("{{.a_b}}".to_owned())];
+        assert_eq!(run_stages(&formatted, &labels, &[], line).unwrap().0, "7");
+    }
 }
 
 #[test]

@@ -33,6 +33,13 @@ impl CompiledUnwrap {
         &self.label
     }
 
+    /// Returns the labels that the clause reads.
+    pub(super) fn names(&self) -> Vec<String> {
+        let mut names = vec![self.label.clone()];
+        self.filters.iter().for_each(|filter| filter.add_names(&mut names));
+        names
+    }
+
     /// Returns true if values are plain numbers, without a unit.
     #[inline]
     pub(super) fn reads_numbers(&self) -> bool {

@@ -128,7 +128,8 @@ pub(super) struct UnwrapAggregator {
 
 impl UnwrapAggregator {
     pub(super) fn new(query: &UnwrapQuery, shard: ShardId) -> Result<Self, QueryError> {
-        let (pipeline, unwrap) = (LogPipeline::new(&query.logs.stages)?, CompiledUnwrap::new(&query.unwrap)?);
+        let unwrap = CompiledUnwrap::new(&query.unwrap)?;
+        let pipeline = LogPipeline::of_metric(&query.logs.stages, Some(&unwrap), query.grouping.as_ref())?;
         Ok(Self {
             shard,
             plan: ColumnarPlan::for_metric(&pipeline, Some(&unwrap), query.grouping.as_ref()),

@@ -95,7 +95,7 @@ pub(super) struct WindowCounter {
 
 impl WindowCounter {
     pub(super) fn new(query: &CountQuery) -> Result<Self, QueryError> {
-        let pipeline = LogPipeline::new(&query.logs.stages)?;
+        let pipeline = LogPipeline::of_metric(&query.logs.stages, None, query.grouping.as_ref())?;
         let distinct = query.partition.clone().filter(|partition| partition.only_fingerprints);
         let index = PartitionIndex::new(query.partition.as_ref().filter(|_| distinct.is_none()));
         Ok(Self {

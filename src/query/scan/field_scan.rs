@@ -15,6 +15,8 @@ use crate::pipeline::{ColumnarPlan, LabelColumns, LabelOrigin, LogPipeline, Pipe
 
 pub(super) struct FieldScanner {
     pub(super) query: FieldCountsQuery,
+    /// The query's keys, without duplicates.
+    keys: BTreeSet<String>,
     pub(super) pipeline: LogPipeline,
     plan: ColumnarPlan,
     counts: FieldCounts,
@@ -22,11 +24,12 @@ pub(super) struct FieldScanner {
 
 impl FieldScanner {
     pub(super) fn new(query: FieldCountsQuery) -> Result<Self, QueryError> {
+        let keys = query.keys.iter().cloned().collect();
         let mut stages = query.logs.stages.clone();
         stages.extend((!query.keys.is_empty()).then_some(PipelineStage::Extract));
-        let pipeline = LogPipeline::new(&stages)?;
+        let pipeline = LogPipeline::new(&stages)?.naming(&query.keys);
         let (plan, counts) = (ColumnarPlan::for_labels(&pipeline, &query.keys), FieldCounts::new(&query));
-        Ok(Self { query, pipeline, plan, counts })
+        Ok(Self { query, keys, pipeline, plan, counts })
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -58,7 +61,7 @@ impl FieldScanner {
             tallies = rows.iter().map(|row| self.query.tally_at(times[*row as usize])).collect();
         }
         tallies.iter().for_each(|tally| self.counts.add_records(*tally));
-        let mut names: BTreeSet<String> = self.query.keys.iter().cloned().collect();
+        let mut names = self.keys.clone();
         if !self.query.only_keys {
             names.extend(
                 chunk.records.field_names()?.iter().map(|name| self.pipeline.spelling().name_of(name).into_owned()),
@@ -83,11 +86,11 @@ impl FieldScanner {
         self.counts.add_records(tally);
         for (name, value, origin) in processed.fields.iter() {
             let is_stored = origin != LabelOrigin::Parsed && !self.query.only_keys && is_plain_name(name);
-            if is_stored && self.query.keys.iter().all(|key| key != name) {
+            if is_stored && !self.keys.contains(name) {
                 self.counts.add_values(name, std::iter::once((value, tally)));
             }
         }
-        for key in self.query.keys.iter().collect::<BTreeSet<_>>() {
+        for key in &self.keys {
             self.counts.add_values(key, processed.fields.get(key).map(|value| (value, tally)).into_iter());
         }
     }

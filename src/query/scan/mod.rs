@@ -51,6 +51,7 @@ use collect::{CollectOptions, RecordCollector, RecordOrder, SortKey};
 use count::WindowCounter;
 use field_scan::FieldScanner;
 use list::LabelLister;
+use millpond_base::deletion::Dialect;
 use millpond_base::entry::SegmentMeta;
 use millpond_base::id::{NodeId, Offset, RaftIndex, ShardId};
 use millpond_base::label::Labels;
@@ -116,6 +117,8 @@ pub struct ScanOptions {
     pub result_bytes: usize,
     /// Raises the memory limit of a metric query above `QUERY_BYTES_MAX`.
     pub memory_bytes: usize,
+    /// The dialect of a log query. Only a stored one differs from the default.
+    pub dialect: Dialect,
 }
 
 /// The batch or block that a scan is reading.
@@ -270,7 +273,7 @@ fn check_memory(bytes: usize) -> Result<(), QueryError> {
     if bytes > QUERY_BYTES_MAX { Err(QueryError::Memory { max: QUERY_BYTES_MAX }) } else { Ok(()) }
 }
 
-fn record_collector(query: &LogQuery) -> Result<RecordCollector, QueryError> {
+fn record_collector(query: &LogQuery, dialect: Dialect) -> Result<RecordCollector, QueryError> {
     let order = match query.direction {
         SortDirection::Forward => RecordOrder::Oldest,
         SortDirection::Backward => RecordOrder::Newest,
@@ -283,7 +286,7 @@ fn record_collector(query: &LogQuery) -> Result<RecordCollector, QueryError> {
         limit: query.limit as usize,
         bytes_max: PARTIAL_BYTES,
     };
-    Ok(RecordCollector::new(wanted, LogPipeline::new(&query.logs.stages)?))
+    Ok(RecordCollector::new(wanted, LogPipeline::in_dialect(&query.logs.stages, dialect)?))
 }
 
 fn offset_collector(
@@ -328,7 +331,10 @@ fn overview_operator(
             let (logs, direction) = (logs.clone(), SortDirection::Backward);
             let newest = LogQuery { logs, start: *start, end: *end, limit: *limit, direction, after: None };
             (
-                ScanOperator::DetectFields(record_collector(&newest)?, DetectedFieldAccumulator::new(query)),
+                ScanOperator::DetectFields(
+                    record_collector(&newest, Dialect::default())?,
+                    DetectedFieldAccumulator::new(query),
+                ),
                 &query.logs.matchers,
             )
         }
@@ -338,7 +344,7 @@ fn overview_operator(
 
 /// Detects the fields of the collected records. A truncated set of records is still a sufficient sample.
 fn detect_fields(collector: RecordCollector, mut fields: DetectedFieldAccumulator) -> Vec<PartialField> {
-    let (found, parsers) = (collector.finish(0), DetectionParsers::new());
+    let (parsers, found) = (DetectionParsers::new(collector.pipeline().spelling()), collector.finish(0));
     let streams: Vec<Labels> = found.streams.into_iter().map(|stream| Labels::new(stream.labels)).collect();
     for record in &found.records {
         let metadata: Vec<_> = record.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
@@ -361,7 +367,7 @@ impl ShardScan {
 
     /// Like [`ShardScan::new`], but with caches, or for a part of the shard.
     pub fn with_options(request: &ShardRequest, view: &ShardView, options: ScanOptions) -> Result<Self, QueryError> {
-        let ScanOptions { frames, results, extent, deleted, node, result_bytes, memory_bytes } = options;
+        let ScanOptions { frames, results, extent, deleted, node, result_bytes, memory_bytes, dialect } = options;
         if let ShardOperation::Offsets(OffsetQuery { from: Some(offset), .. }) = request.want
             && offset < view.first.0
         {
@@ -369,7 +375,9 @@ impl ShardScan {
         }
         let one = |logs: &super::ast::LogExpr| Ok(vec![CompiledStreamSelector::new(&logs.matchers)?]);
         let (operator, selectors) = match &request.want {
-            ShardOperation::Records(query) => (ScanOperator::Collect(record_collector(query)?), one(&query.logs)?),
+            ShardOperation::Records(query) => {
+                (ScanOperator::Collect(record_collector(query, dialect)?), one(&query.logs)?)
+            }
             ShardOperation::Counts(query) => (ScanOperator::Count(WindowCounter::new(query)?), one(&query.logs)?),
             ShardOperation::Numbers(query) => {
                 (ScanOperator::Aggregate(UnwrapAggregator::new(query, view.shard)?), one(&query.logs)?)

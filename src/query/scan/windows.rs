@@ -132,7 +132,6 @@ pub(super) fn needs_lines(stages: &[PipelineStage]) -> bool {
         | PipelineStage::Regexp(_)
         | PipelineStage::Unpack
         | PipelineStage::Extract
-        | PipelineStage::ExtractOnly(_)
         | PipelineStage::LineFormat(_) => true,
         PipelineStage::LabelFormat(formats) => {
             formats.iter().any(|format| matches!(format.source, LabelAssignmentValue::Template(_)))

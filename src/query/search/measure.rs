@@ -77,13 +77,6 @@ impl Measure {
         Some(Self::Numbers { op, quantile, unwrap: UnwrapClause { label, convert, filters } })
     }
 
-    pub(super) fn name(&self) -> Option<&String> {
-        match self {
-            Self::Count => None,
-            Self::Distinct(name) | Self::Numbers { unwrap: UnwrapClause { label: name, .. }, .. } => Some(name),
-        }
-    }
-
     /// Returns the value for a group without samples.
     pub(super) fn of_nothing(&self) -> Option<f64> {
         matches!(self, Self::Count | Self::Distinct(_)).then_some(0.0)

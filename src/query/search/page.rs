@@ -147,7 +147,7 @@ impl RecordFormat {
         let stored = |name: &str| labels.get(name).or_else(|| fields.get(name)).copied();
         match self {
             Self::Json => {
-                let mut keys = keys_of(record);
+                let mut keys = keys_of(record, &[]);
                 keys.retain(|name, _| stored(name).is_none());
                 write(&json(None, Some(keys)), into);
                 return ",";
@@ -160,7 +160,7 @@ impl RecordFormat {
                     vec![time().into(), (*record.tenant).into(), service.into(), level.into(), (*record.line).into()];
                 let mut keys = None;
                 let mut key = |name: &str| {
-                    let keys = keys.get_or_insert_with(|| keys_of(record));
+                    let keys = keys.get_or_insert_with(|| keys_of(record, columns));
                     keys.get(name)
                         .or_else(|| keys.iter().find(|(key, _)| is_key_of(key, name)).map(|(_, value)| value))
                         .cloned()
@@ -189,8 +189,8 @@ impl RecordFormat {
 }
 
 /// Returns the keys of a record's line. One that a stream label would hide gets the suffix `_extracted`, unless it repeats the label.
-fn keys_of(record: &ResultRecord) -> BTreeMap<Cow<'_, str>, Cow<'_, str>> {
-    let keys = line_keys(&record.line).into_iter();
+fn keys_of<'r>(record: &'r ResultRecord, names: &[String]) -> BTreeMap<Cow<'r, str>, Cow<'r, str>> {
+    let keys = line_keys(&record.line, names).into_iter();
     let keys = keys.filter(|(name, value)| !value.is_empty() && record.labels.get(name) != Some(value));
     keys.map(|(name, value)| (visible_name(&record.labels, &name, Spelling::Unicode).into_owned().into(), value))
         .collect()

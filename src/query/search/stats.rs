@@ -19,7 +19,6 @@ use crate::merge::{QueryResult, ResultData};
 use crate::overview::field_counts::parse_names;
 use crate::overview::parse_limit;
 use crate::partial::ITEM_BYTES;
-use crate::pipeline::unextracted;
 use crate::plan::{EvalPoints, MetricQuery, Query};
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,8 +33,6 @@ pub struct StatsParameters<'a> {
     pub sort: Option<&'a str>,
     pub ascending: bool,
     pub limit: Option<u64>,
-    /// Whether the cluster has the version `RECOVERY`.
-    pub is_upgraded: bool,
 }
 
 /// The response. Its field names are part of the API.
@@ -110,7 +107,7 @@ fn intervals(start: i64, end: i64, step: i64) -> Result<EvalPoints, QueryError> 
 
 impl StatsPlan {
     pub fn new(mut logs: LogExpr, parameters: StatsParameters<'_>) -> Result<Self, QueryError> {
-        let StatsParameters { start, end, step, by, measures, sort, ascending, limit, is_upgraded } = parameters;
+        let StatsParameters { start, end, step, by, measures, sort, ascending, limit } = parameters;
         if !by.is_ascii() || !measures.is_ascii() {
             logs.use_unicode();
         }
@@ -135,13 +132,7 @@ impl StatsPlan {
             matches!(stage, PipelineStage::Json(_) | PipelineStage::Logfmt { .. } | PipelineStage::Extract)
         }) && (!by.is_empty() || measures != [Measure::Count])
         {
-            let names = by.iter().chain(measures.iter().filter_map(Measure::name));
-            let names = names.flat_map(|name| [Some(name.as_str()), unextracted(name)]).flatten().map(str::to_owned);
-            logs.stages.push(if is_upgraded {
-                PipelineStage::ExtractOnly(names.collect())
-            } else {
-                PipelineStage::Extract
-            });
+            logs.stages.push(PipelineStage::Extract);
         }
         let mut plan = Self {
             logs,

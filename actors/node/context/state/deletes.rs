@@ -134,6 +134,7 @@ mod tests {
                 restriction: Vec::new(),
                 ends: vec![*end],
                 original: None,
+                dialect: None,
             });
             let request = DeleteRequest {
                 tenant,

@@ -71,11 +71,14 @@ pub(super) fn page_request(
     default_format: RecordFormat,
 ) -> Result<(QueryRequest, HeaderValue), RequestError> {
     let (params, (start, end)) = (&context.params, range(context)?);
-    let query = LogQuery { logs: logs(params)?, start, end, limit, direction: direction(params)?, after: None };
+    let mut query = LogQuery { logs: logs(params)?, start, end, limit, direction: direction(params)?, after: None };
     let page = PageRequest {
         after: params.get("cursor").map(str::parse).transpose()?,
         format: format(params, default_format)?,
     };
+    if matches!(&page.format, RecordFormat::Csv(columns) if columns.iter().any(|name| !name.is_ascii())) {
+        query.logs.use_unicode();
+    }
     let request = context.request(Query::Logs(query), true)?;
     if page.format != RecordFormat::Json && (request.partial || request.explain) {
         return Err(RequestError::bad_request(

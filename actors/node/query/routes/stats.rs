@@ -3,7 +3,6 @@
 use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::response::Response;
-use millpond_core::id::ClusterVersion;
 use millpond_core::query::QueryError;
 use millpond_core::query::search::page::RecordFormat;
 use millpond_core::query::search::stats::{StatsParameters, StatsPlan, StatsTable};
@@ -47,10 +46,9 @@ async fn compute(admission: &QueryAdmission, context: &QueryRequestContext) -> R
     let (params, (start, end)) = (&context.params, range(context)?);
     let [by, measures] = ["by", "measures"].map(|name| params.get(name).unwrap_or(""));
     let (sort, ascending, limit) = (params.get("sort"), params.flag("ascending")?, params.number("limit")?);
-    let is_upgraded = admission.context().state.cluster().version() >= ClusterVersion::RECOVERY;
     let mut plan = StatsPlan::new(
         logs(params)?,
-        StatsParameters { start, end, step: step(params)?, by, measures, sort, ascending, limit, is_upgraded },
+        StatsParameters { start, end, step: step(params)?, by, measures, sort, ascending, limit },
     )?;
     while let Some(query) = plan.query() {
         let request = QueryRequest { excess_series: ExcessSeries::Keep, ..context.request(query, false)? };

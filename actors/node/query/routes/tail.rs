@@ -48,7 +48,7 @@ async fn tail(admission: QueryAdmission, mut request: Request) -> Result<Respons
     let (encoding, is_resumable) =
         (encoding(request.headers()), params.flag("positions")? || tail_request.after.is_some());
     // Loki's clients send neither.
-    choose_spelling(admission.context(), &mut tail_request.logs, is_resumable || params.has("q"))?;
+    choose_spelling(admission.context(), [&mut tail_request.logs], is_resumable || params.has("q"))?;
     // A browser hides why a handshake failed, so the web UI repeats the request without a WebSocket to learn the cause.
     admission.check_tail(&tail_request).await?;
     let websocket = PendingWebSocket::from_request(&mut request, "a tail").await?;

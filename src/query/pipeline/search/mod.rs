@@ -12,6 +12,7 @@ use millpond_block::selection::RowSelection;
 use millpond_storage::bundle::SegmentSet;
 
 use super::ChunkFilters;
+use super::extract::KeyParser;
 use super::fields::unextracted;
 use super::layout::LayoutCache;
 use crate::ast::PipelineStage;
@@ -26,6 +27,7 @@ pub struct CompiledSearch {
     root: Term,
     /// The names whose values the terms read.
     names: Vec<String>,
+    parser: KeyParser,
 }
 
 enum Term {
@@ -42,12 +44,17 @@ struct SearchedChunk<'a> {
     records: &'a RecordReader,
     filters: &'a mut dyn ChunkFilters,
     names: &'a [String],
+    parser: KeyParser,
     layouts: &'a mut LayoutCache,
 }
 
 impl CompiledSearch {
     /// Compiles the searches among `stages`, if there are any.
-    pub(super) fn new(stages: &[PipelineStage], spelling: Spelling) -> Result<Option<Self>, QueryError> {
+    pub(super) fn new(
+        stages: &[PipelineStage],
+        spelling: Spelling,
+        parser: KeyParser,
+    ) -> Result<Option<Self>, QueryError> {
         let texts =
             stages.iter().filter_map(|stage| if let PipelineStage::Search(text) = stage { Some(text) } else { None });
         let searches: Vec<SearchExpr> = texts.map(|text| parse_as(text, spelling)).collect::<Result<_, _>>()?;
@@ -58,7 +65,7 @@ impl CompiledSearch {
         let root = Term::new(SearchExpr::All(searches), spelling, &mut names);
         names.sort_unstable();
         names.dedup();
-        Ok(Some(Self { root, names }))
+        Ok(Some(Self { root, names, parser }))
     }
 
     /// Keeps the rows that match. All calls must pass the same `layouts`.
@@ -69,7 +76,8 @@ impl CompiledSearch {
         layouts: &mut LayoutCache,
         rows: &mut RowSelection,
     ) -> Result<(), BlockError> {
-        self.root.retain(&mut SearchedChunk { records, filters, names: &self.names, layouts }, rows)
+        self.root
+            .retain(&mut SearchedChunk { records, filters, names: &self.names, parser: self.parser, layouts }, rows)
     }
 
     /// Returns false only if no record of the batch or block matches.

@@ -176,7 +176,7 @@ impl ValueTerm {
         }
         let mut undecided = mentioning.clone();
         decide(rows, &mut undecided, |list, verdicts| {
-            let projection = Projection { parser: StructuredParser::Keys, names: chunk.names };
+            let projection = Projection { parser: StructuredParser::Keys(chunk.parser), names: chunk.names };
             // The limits on a record's labels do not apply, because a search sets none.
             let keys = ParsedLabels::new(&projection, chunk.records, list, chunk.layouts, &mut |_, _| {})?;
             keys.map(name, list, &mut TestMapper { test: &self.test, exceptions: None }, verdicts)

@@ -1,6 +1,6 @@
 //! Tests that hiding and erasing deleted records give the same results as a shard that never had them.
 
-use millpond_base::deletion::{DeleteRequest, DeleteSelection, DeleteStage};
+use millpond_base::deletion::{DeleteRequest, DeleteSelection, DeleteStage, Dialect};
 use millpond_block::l1::SealedBlockReader;
 
 use super::restricted::{normalized, queries};
@@ -18,9 +18,24 @@ const DELETES: [(&str, IsDeletedFn); 5] = [
     (r#"{app=~".+"}"#, |_| true),
 ];
 
-fn deletion(tenant: &str, query: &str, (start, end): (i64, i64), below: u64) -> Arc<Deletion> {
-    let selection =
-        DeleteSelection { query: query.to_owned(), restriction: Vec::new(), ends: vec![below], original: None };
+fn deletion(tenant: &str, query: &str, time: (i64, i64), below: u64) -> Arc<Deletion> {
+    deletion_in(None, tenant, query, time, below)
+}
+
+fn deletion_in(
+    dialect: Option<Dialect>,
+    tenant: &str,
+    query: &str,
+    (start, end): (i64, i64),
+    below: u64,
+) -> Arc<Deletion> {
+    let selection = DeleteSelection {
+        query: query.to_owned(),
+        restriction: Vec::new(),
+        ends: vec![below],
+        original: None,
+        dialect,
+    };
     let (tenant, requested_by, stage) = (tenant.to_owned(), String::new(), DeleteStage::Hidden(selection.clone()));
     let request =
         DeleteRequest { tenant, requested_by, start, end, created: 0, erase_at: 0, renewed: None, deadline: 0, stage };
@@ -48,6 +63,22 @@ fn batches() -> impl Strategy<Value = Vec<Vec<TestRecord>>> {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn only_a_delete_of_the_new_dialect_covers_a_key_of_a_line_that_is_cut_off(mut record in sent("a")) {
+        (record.line, record.seal) = (r#"{"user":"ann","body":"cut he"#.to_owned(), true);
+        let view = world(0, &[vec![record]]).view;
+        let block = SealedBlockReader::open(open(view.segments.first().unwrap()).read(0).unwrap()).unwrap();
+        for stages in [r#"| json | user="ann""#, r#"| extract() | user="ann""#, r#"| search "user:ann""#] {
+            for dialect in [None, Some(Dialect::V2)] {
+                let deletion = deletion_in(dialect, "t", &format!(r#"{{app=~".+"}} {stages}"#), (0, 99), u64::MAX);
+                let (request, options) = deletion.search(ShardId(0));
+                let PartialData::Records(found) = try_scan(&request, &view, options).unwrap().found else { panic!() };
+                let rows = deleted_rows(&[deletion], ShardId(0), &block.summary(), &block.records().unwrap()).unwrap();
+                prop_assert_eq!([found.records.len(), rows.len()], [usize::from(dialect.is_some()); 2], "{}", stages);
+            }
+        }
+    }
 
     #[test]
     fn hidden_and_erased_records_affect_no_query(
