@@ -1,8 +1,8 @@
 //! A record on its way through a pipeline.
 
 use millpond_base::label::{Labels, NUMBER_MARK, SERVICE_LABEL, field_name, label_name, sent_name};
-use millpond_base::record::Record;
-use millpond_decode::normalize::{TextPairs, access_fields, finish_again};
+use millpond_base::record::{Record, SharedText};
+use millpond_decode::normalize::{MESSAGE_FIELD, TextPairs, access_fields, finish_again};
 
 use crate::PipelineCounts;
 
@@ -14,6 +14,8 @@ pub(crate) struct PipelineRecord {
     /// Set by a stage that could not do its work, to the reason. The record is still stored.
     pub(crate) failure: Option<&'static str>,
     pub(crate) may_be_split: bool,
+    /// The member of a split document that the line is, if the record names it.
+    pub(crate) message_key: Option<SharedText>,
     pub(crate) is_redacted: bool,
     /// Set by a stage after which two fields may have the same name.
     pub(crate) has_new_names: bool,
@@ -32,6 +34,8 @@ impl PipelineRecord {
             record: record.clone(),
             failure: None,
             may_be_split: false,
+            message_key: (record.metadata.iter().find(|(name, _)| name.as_bytes() == MESSAGE_FIELD.as_bytes()))
+                .map(|(_, key)| key.clone()),
             is_redacted: false,
             has_new_names: false,
         }

@@ -304,6 +304,9 @@ fn redaction_finds_keys_in_every_spelling_and_keeps_the_text_around_a_secret() {
         (r#"改密码：{"password": "x"} password=a，b"#, r##"改密码：#": "#"} password=#"##),
         ("<NewPassword password='x'> </NewPassword> 密码=a，b", "<NewPassword password='#'> </NewPassword> 密码=#"),
         ("«иван1@почта.рф»", "«#»"),
+        (r"\u5361\uff14111111111111111\u3002", r"\u5361#\u3002"),
+        ("to taro山田@example.jp", "to #"),
+        ("卡号４１１１－１１１１　１１１１ 1111，订单１２", "卡号#，订单１２"),
         ("登录失败，密码：a1，请重试", "登录失败，密码：#，请重试"),
         (
             r#"{"\u5bc6\u7801": "x","\u041F\u0430\u0440\u043e\u043b\u044c":"y"}"#,
@@ -514,6 +517,33 @@ fn json_gives_the_same_result_for_a_raw_and_a_split_record() {
     assert!(shown(&run_split(hide, "{user} paid", &fields[..1]))[0].ends_with("is 200 | status=200"));
     let plain = r#"{kind='redact', match='| json | __error__!=""', patterns=['1'], with='#'}"#;
     assert_eq!(only_line(&run_split(plain, "pin 1", &[("pid", "7")])), Some("pin #"));
+}
+
+#[test]
+fn stages_see_the_member_that_became_the_line_under_its_own_name() {
+    const SECRET_BODY: &str = ", {kind='redact', fields=['body'], with='#'}";
+    let logql = |query: &str| format!("{{kind='logql', query='{query}'}}");
+    let named = |key| [("message_field", key), ("path", "/in")];
+    for (stage, fields, expected) in [
+        (logql(r#"| json | event="login""#), &named("event")[..], Some("login")),
+        (logql(r#"| json | event="login""#), &named("body"), None),
+        (logql(r#"| json e="event" | e="login""#), &named("event"), Some("login")),
+        (logql(r#"| json | Message=~"log.*""#), &[("path", "/in")], Some("login")),
+        (logql(r#"| json | time!="""#), &[("path", "/in")], Some("login")),
+        (r#"{kind='drop', match='| json | event="login"'}"#.to_owned(), &named("event"), None),
+        (r#"{kind='drop', match='| json | line!=""'}"#.to_owned(), &[("path", "/in")], Some("login")),
+        (r#"{kind='drop', match='| json | path="/in" or t="x"'}"#.to_owned(), &[("path", "/in")], None),
+        (logql(r#"| json | line_format "{{.path}} {{.body}}""#) + SECRET_BODY, &named("body"), Some("/in #")),
+        (logql(r#"| line_format "{{__line__}}!""#) + SECRET_BODY, &named("body"), Some("#")),
+        (r#"{kind='drop', match='| json | event!=""'}"#.to_owned(), &[("path", "/in")], Some("login")),
+        ("{kind='redact', fields=['body'], with='#'}".to_owned(), &named("body"), Some("#")),
+        ("{kind='redact', fields=['body'], with='#'}".to_owned(), &named("event"), Some("login")),
+    ] {
+        assert_eq!(only_line(&run_split(&stage, "login", fields)), expected, "{stage} {fields:?}");
+    }
+    let hidden = run_split(&logql(r#"| json | drop body | line_format "{{.path}}""#), "hunter2", &named("body"));
+    assert!(shown(&hidden)[0].ends_with("/in | path=/in"), "{:?}", shown(&hidden));
+    assert!(pipeline(&logql(r#"| json | line_format "{{.用户}}""#)).new_key().is_some());
 }
 
 #[test]

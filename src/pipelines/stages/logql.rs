@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use millpond_base::label::{Labels, Spelling};
 use millpond_base::limits::{LABEL_NAME_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX};
 use millpond_base::record::SharedText;
-use millpond_decode::normalize::access_fields;
+use millpond_decode::normalize::{MESSAGE_FIELD, access_fields};
 use millpond_query::pipeline::{
     ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, ProcessedRecord, RecordLabels, visible_name,
 };
@@ -59,6 +59,9 @@ impl Stage for LogQlStage {
         let is_rewritten = line.is_some();
         if let Some(line) = line {
             record.record.line = line;
+            if self.0.formats_members() && record.message_key.take().is_some() {
+                record.record.metadata.retain(|(name, _)| name.as_bytes() != MESSAGE_FIELD.as_bytes());
+            }
             // They would keep what the new line leaves out.
             record.record.metadata.retain(|field| self.0.has_parser || !derived.contains(field));
         }

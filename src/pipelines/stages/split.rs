@@ -1,8 +1,11 @@
 //! Runs `| json` on a record that its sender has already split into a message and fields.
 
+use std::collections::BTreeSet;
+
 use millpond_base::label::sent_name;
 use millpond_base::level::LEVEL_FIELD;
 use millpond_base::limits::JSON_DEPTH_MAX;
+use millpond_decode::normalize::{MemberRole, is_vague_message_key, role};
 use millpond_query::QueryError;
 use millpond_query::ast::PipelineStage;
 use millpond_query::pipeline::{LabelOrigin, LogPipeline, PipelineInput, ProcessedRecord, RecordLabels};
@@ -10,7 +13,7 @@ use serde_json::{Map, Value};
 
 use super::query::compile;
 
-/// The record does not say which member its line was, so the line stands for each of these.
+/// Most records do not say which member their line was, so it stands for each of these, and for their synonyms in the query.
 const MESSAGE_KEYS: [&str; 3] = ["message", "msg", "log"];
 /// The fields that a line of plain text may have too.
 const ADDED_FIELDS: [&str; 8] =
@@ -21,9 +24,10 @@ pub(super) struct LeadingJson {
     pub(super) before: LogPipeline,
     pub(super) parser: LogPipeline,
     has_paths: bool,
+    message_keys: Vec<String>,
     pub(super) stage_count: usize,
     /// The labels that the `line_format` stages read, if there are such stages.
-    formatted: Option<Vec<String>>,
+    pub(super) formatted: Option<Vec<String>>,
 }
 
 /// Returns true if a record has fields that can be the members of a document.
@@ -40,7 +44,14 @@ impl LeadingJson {
         let templates = stages
             .iter()
             .filter_map(|stage| if let PipelineStage::LineFormat(text) = stage { Some(text.as_str()) } else { None });
+        let text: String = stages[at..].iter().map(|stage| format!("{stage} ")).collect();
+        let words: BTreeSet<_> = text.split(|sign: char| !sign.is_ascii_alphanumeric() && sign != '_').collect();
+        let synonyms = words.into_iter().filter(|word| {
+            let is_vague = is_vague_message_key(word.as_bytes());
+            matches!(role(word.as_bytes()), MemberRole::Text(_)) && !is_vague && !MESSAGE_KEYS.contains(word)
+        });
         Ok(Some(Self {
+            message_keys: MESSAGE_KEYS.into_iter().chain(synonyms).map(str::to_owned).collect(),
             before: compile(&stages[..at])?,
             parser: compile(&stages[at..=at])?,
             has_paths: !paths.is_empty(),
@@ -51,13 +62,16 @@ impl LeadingJson {
 
     /// Runs the parser on a split record, and then the stages `after` it. Returns true if the record passes them.
     pub(super) fn process_split<'a>(
-        &self,
+        &'a self,
         after: &'a LogPipeline,
         input: &PipelineInput<'a>,
+        message_key: Option<&'a str>,
         record: &mut ProcessedRecord<'a>,
     ) -> bool {
         let message = record.line.clone();
-        let aliases: Vec<_> = MESSAGE_KEYS.into_iter().filter(|key| record.fields.get(key).is_none()).collect();
+        let usual = if message_key.is_some() { MESSAGE_KEYS.len() } else { self.message_keys.len() };
+        let keys = message_key.into_iter().chain(self.message_keys[..usual].iter().map(String::as_str));
+        let aliases: Vec<_> = keys.filter(|key| record.fields.get(key).is_none()).collect();
         if self.has_paths {
             let line = document(&PipelineInput { line: &message, ..*input }, &aliases).to_string();
             let found = self.parser.run(&PipelineInput { line: &line, ..*input });
@@ -77,7 +91,9 @@ impl LeadingJson {
         let is_changed = aliases.iter().any(|key| record.fields.get(key) != Some(&message));
         let mut is_stored = is_changed || record.line.contains(&*message);
         for key in aliases.into_iter().filter(|_| !self.has_paths) {
-            if record.fields.get(key) == Some(&message) && std::mem::replace(&mut is_stored, true) {
+            // A redaction finds a member in a new line only by its field.
+            let is_needed = Some(key) == message_key && self.formatted.is_some();
+            if record.fields.get(key) == Some(&message) && std::mem::replace(&mut is_stored, true) && !is_needed {
                 record.fields.remove(key);
             }
         }

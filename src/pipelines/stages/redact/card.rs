@@ -5,6 +5,8 @@
 
 use std::ops::{Range, RangeInclusive};
 
+use super::escapes::first_character;
+
 pub(super) const DIGITS: RangeInclusive<usize> = 13..=19;
 /// The length of the first group of a number that is written in groups.
 const FIRST_GROUP: usize = 4;
@@ -26,6 +28,32 @@ fn is_in_number(byte: &u8) -> bool {
 
 #[inline]
 pub(super) fn find(text: &[u8], spans: &mut Vec<Range<usize>>) {
+    if text.is_ascii() && !text.contains(&b'\\') { find_ascii(text, spans) } else { find_any_width(text, spans) }
+}
+
+/// Also reads the full-width digits, space and hyphen of East Asian keyboards, and their JSON escapes.
+fn find_any_width(text: &[u8], spans: &mut Vec<Range<usize>>) {
+    if !text.windows(3).any(|start| matches!(start, [0xef, 0xbc, 0x90..=0x99] | [b'\\', b'u', b'f' | b'F'])) {
+        return find_ascii(text, spans);
+    }
+    let (mut narrow, mut starts, mut at) = (Vec::new(), vec![0], 0);
+    while at < text.len() {
+        let (byte, length) = match first_character(&text[at..]) {
+            Some((wide @ ('－' | '０'..='９'), length)) => (b'-' + (wide as u32 - '－' as u32) as u8, length),
+            Some(('\u{3000}', length)) => (b' ', length),
+            _ => (text[at], 1),
+        };
+        at += length;
+        narrow.push(byte);
+        starts.push(at);
+    }
+    let known = spans.len();
+    find_ascii(&narrow, spans);
+    spans[known..].iter_mut().for_each(|span| *span = starts[span.start]..starts[span.end]);
+}
+
+#[inline]
+fn find_ascii(text: &[u8], spans: &mut Vec<Range<usize>>) {
     // A window as long as the shortest number is read from its end, so most bytes are skipped.
     let mut start = 0;
     while let Some(window) = text.get(start..start + DIGITS.start()) {

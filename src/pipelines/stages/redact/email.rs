@@ -27,6 +27,9 @@ pub(super) fn find(text: &[u8], spans: &mut Vec<Range<usize>>) {
         let domain = at + sign.len();
         let Some(end) = domain_length(&text[domain..]).map(|length| domain + length) else { continue };
         let start = start_of_name(text, at);
+        // In `taro山田@example.com`, the name changes its script.
+        let is_mixed = start > 0 && !text[start].is_ascii() && text[start - 1].is_ascii_alphanumeric();
+        let start = if is_mixed { start_of_name(&text[..start], start) } else { start };
         let start = start_of_person(text, start..at, end).unwrap_or(start);
         spans.extend((start < at && &text[start..at] != b"git").then_some(start..end));
     }
@@ -51,7 +54,7 @@ fn start_of_person(text: &[u8], name: Range<usize>, end: usize) -> Option<usize>
 
 /// Returns true if one word ends and another begins at `at`, as where an address meets Chinese text.
 fn is_change_of_script(text: &[u8], at: usize) -> bool {
-    at > 0
+    (1..text.len()).contains(&at)
         && !text[at - 1..=at].is_ascii()
         && is_word_byte(text, at - 1)
         && is_word_byte(text, at)
