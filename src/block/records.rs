@@ -345,7 +345,7 @@ impl RecordReader {
     /// for a batch, which has no line templates; the caller should read its lines instead.
     pub fn group_lines(&self, rows: &RowSelection, visitor: &mut dyn SimilarLinesVisitor) -> Result<bool, BlockError> {
         let LineColumns::Templates(lines) = self.lines()? else { return Ok(false) };
-        lines.group_lines(rows.runs().iter().cloned(), visitor).map(|()| true)
+        lines.group_lines(rows, visitor).map(|()| true)
     }
 
     /// Calls `visit` with each selected row and its line.

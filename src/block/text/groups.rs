@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::grouping::RowToGroupMap;
 use super::super::intern_table::InternTable;
+use super::super::selection::RowSelection;
 use super::super::values::VariableValues;
 use super::super::{BlockError, get_or_try_init};
 use super::read::TemplatedText;
@@ -114,6 +115,8 @@ struct CachedTextReader<'a> {
     kinds: &'a RowToGroupMap,
     values: Vec<OnceCell<VariableValues<'a>>>,
     raw_tokens: OnceCell<TokenizedRawLines>,
+    /// Whether each verbatim line is left out of `raw_tokens`, because it is not selected. Empty if none is.
+    is_raw_skipped: Vec<bool>,
 }
 
 /// The result of tokenizing the lines or strings that were stored verbatim.
@@ -130,7 +133,16 @@ impl<'a> CachedTextReader<'a> {
     fn new(text: &'a TemplatedText) -> Result<Self, BlockError> {
         let variables = text.templates.last().map_or(0, |last| last.first + last.variables);
         let values = std::iter::repeat_with(OnceCell::new).take(variables as usize).collect();
-        Ok(Self { text, kinds: text.grouping()?, values, raw_tokens: OnceCell::new() })
+        Ok(Self { text, kinds: text.grouping()?, values, raw_tokens: OnceCell::new(), is_raw_skipped: Vec::new() })
+    }
+
+    /// Returns a reader of only these rows.
+    fn of_rows(text: &'a TemplatedText, rows: &RowSelection) -> Result<Self, BlockError> {
+        let (reader, mut is_raw_skipped) = (Self::new(text)?, vec![true; text.raw_rows]);
+        for row in rows.iter().take_while(|_| text.raw_rows > 0).filter(|row| reader.kinds.group(*row) == 0) {
+            *is_raw_skipped.get_mut(reader.kinds.rank(row)).ok_or_else(malformed)? = false;
+        }
+        Ok(Self { is_raw_skipped, ..reader })
     }
 
     fn values(&self, variable: u32) -> Result<&VariableValues<'a>, BlockError> {
@@ -166,10 +178,11 @@ impl<'a> CachedTextReader<'a> {
         let mut untold =
             TokenizedRawLines { templates: Vec::with_capacity(ends.len()), spans: Vec::new(), ends: vec![0] };
         let mut cutter = LineTokenizer::default();
-        for end in ends {
+        for (rank, end) in ends.iter().enumerate() {
             let (text, from, before) = (&raw[start..*end as usize], templates.len(), untold.spans.len());
             start = *end as usize;
-            let template = cutter.tokenize(text, |_, span| untold.spans.push(span));
+            let is_skipped = self.is_raw_skipped.get(rank) == Some(&true);
+            let template = if is_skipped { None } else { cutter.tokenize(text, |_, span| untold.spans.push(span)) };
             let like = template.filter(|template| !template.contains(&QUOTED)).map(|template| {
                 templates.extend_from_slice(template);
                 let is = |number: u32| templates[seen[number as usize]..seen[number as usize + 1]] == templates[from..];
@@ -260,11 +273,11 @@ impl TemplatedText {
     /// Groups `rows` whose lines differ only in words that contain a digit, and passes each group to `gatherer`.
     pub(in super::super) fn group_lines(
         &self,
-        rows: impl Iterator<Item = Range<u32>>,
+        rows: &RowSelection,
         gatherer: &mut dyn SimilarLinesVisitor,
     ) -> Result<(), BlockError> {
-        let (mut gathered, mut key) = (LineGrouper::new(self)?, Vec::new());
-        for row in rows.flatten() {
+        let (mut gathered, mut key) = (LineGrouper::new(self, rows)?, Vec::new());
+        for row in rows.runs().iter().cloned().flatten() {
             gathered.add(row, &mut key)?;
         }
         let (mut written, mut common) = (0, SharedLinePattern::default());
@@ -283,9 +296,9 @@ impl TemplatedText {
 }
 
 impl<'a> LineGrouper<'a> {
-    fn new(text: &'a TemplatedText) -> Result<Self, BlockError> {
+    fn new(text: &'a TemplatedText, rows: &RowSelection) -> Result<Self, BlockError> {
         Ok(Self {
-            lines: CachedTextReader::new(text)?,
+            lines: CachedTextReader::of_rows(text, rows)?,
             texts: text.values.templated_strings()?.map(CachedTextReader::new).transpose()?,
             quoted: vec![None; text.templates.len()],
             plain: vec![None; text.templates.len()],

@@ -30,6 +30,8 @@ pub struct SearchStrings {
 enum MultiStringSearcher {
     One(Box<Finder<'static>>),
     Any(AhoCorasick),
+    /// None of the strings is ASCII. Most logs are, and testing that is far faster than the automaton.
+    AnyBeyondAscii(AhoCorasick),
     AnyCase(AnyCaseFinder),
 }
 
@@ -76,7 +78,12 @@ impl SearchStrings {
                 let (all, count) = (build_automaton(&texts), texts.len());
                 // Drop strings that contain another search string, because the shorter one matches whenever they do.
                 texts.retain(|text| all.find_overlapping_iter(text).all(|found| found.len() == text.len()));
-                MultiStringSearcher::Any(if texts.len() == count { all } else { build_automaton(&texts) })
+                let all = if texts.len() == count { all } else { build_automaton(&texts) };
+                if texts.iter().any(|text| text.is_ascii()) {
+                    MultiStringSearcher::Any(all)
+                } else {
+                    MultiStringSearcher::AnyBeyondAscii(all)
+                }
             }
         };
         Some(Self::with_finder(finder, texts))
@@ -109,7 +116,10 @@ impl SearchStrings {
     pub(in super::super) fn find(&self, text: &[u8]) -> Option<Range<usize>> {
         match &self.finder {
             MultiStringSearcher::One(finder) => finder.find(text).map(|at| at..at + finder.needle().len()),
-            MultiStringSearcher::Any(all) => all.find(text).map(|found| found.range()),
+            MultiStringSearcher::AnyBeyondAscii(_) if text.is_ascii() => None,
+            MultiStringSearcher::Any(all) | MultiStringSearcher::AnyBeyondAscii(all) => {
+                all.find(text).map(|found| found.range())
+            }
             MultiStringSearcher::AnyCase(finder) => finder.find(text).map(|at| at..at + finder.len()),
         }
     }
@@ -125,6 +135,7 @@ impl SearchStrings {
         match &self.finder {
             MultiStringSearcher::One(finder) => finder.find(text).is_some(),
             MultiStringSearcher::Any(all) => all.is_match(text),
+            MultiStringSearcher::AnyBeyondAscii(all) => !text.is_ascii() && all.is_match(text),
             MultiStringSearcher::AnyCase(finder) => finder.find(text).is_some(),
         }
     }
