@@ -80,10 +80,18 @@ struct LogfmtScanner<'l> {
 impl<'l> LogfmtScanner<'l> {
     /// Returns the number of bytes before the next whitespace, `=` or `"`.
     fn word_len(&self) -> usize {
-        // One bit for each of those bytes, which are all below 64.
-        const ENDS: u64 = ((1 << (b' ' + 1)) - 1) | 1 << b'=' | 1 << b'"';
-        let rest = &self.line.as_bytes()[self.at..];
-        rest.iter().position(|byte| ENDS >> byte.min(&63) & 1 == 1).unwrap_or(rest.len())
+        const ONES: u64 = u64::from_le_bytes([1; 8]);
+        // Sets the high bit of the first byte that is below `limit`, and of no earlier one.
+        let below = |bytes: u64, limit: u8| bytes.wrapping_sub(ONES * u64::from(limit)) & !bytes & (ONES << 7);
+        let equal = |bytes: u64, byte: u8| below(bytes ^ (ONES * u64::from(byte)), 1);
+        let (chunks, rest) = self.line.as_bytes()[self.at..].as_chunks::<8>();
+        for (at, bytes) in chunks.iter().copied().map(u64::from_le_bytes).enumerate() {
+            let ends = below(bytes, b' ' + 1) | equal(bytes, b'=') | equal(bytes, b'"');
+            if ends != 0 {
+                return 8 * at + ends.trailing_zeros() as usize / 8;
+            }
+        }
+        8 * chunks.len() + rest.iter().position(|byte| matches!(byte, 0..=b' ' | b'=' | b'"')).unwrap_or(rest.len())
     }
 
     fn peek(&self) -> Option<u8> {

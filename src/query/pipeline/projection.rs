@@ -67,14 +67,17 @@ impl Projection<'_> {
         let (mut labels, mut bytes, mut found) = (0, 0, Vec::new());
         let mut sink = |name: Cow<'_, str>, value: Cow<'_, str>| {
             (labels, bytes) = (labels + 1, bytes + name.len() + value.len());
-            let ascii = (!name.is_ascii()).then(|| label_name(&name));
-            for name in [Some(&*name), ascii.as_deref()].into_iter().flatten() {
+            let mut offer = |name: &str| {
                 if let Some(label) =
                     self.names.iter().position(|wanted| wanted == name).filter(|at| !found.contains(at))
                 {
                     found.push(label);
                     each(label, &value);
                 }
+            };
+            offer(&name);
+            if !name.is_ascii() {
+                offer(&label_name(&name));
             }
             // An error is the only way to stop a parser.
             if may_stop && found.len() == self.names.len() { Err(LabelLimitExceeded::Labels) } else { Ok(()) }
