@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use millpond_core::protocol::kafka::Message;
 use millpond_core::random::mix;
 use millpond_testbed::encoders::{IngestWireFormat, SampleRecord};
+use millpond_testbed::kafka::batch;
 use millpond_testbed::ports::exchange;
 use serde_json::{Value, json};
 
 use super::{Forward, JsonLines, Syslog, prepare_with_listeners};
-use crate::harness::kafka::produce;
+use crate::harness::kafka::message;
 use crate::harness::{TestCluster, WAIT_TIMEOUT, now, wait_until};
 
 /// Chinese, Japanese, Korean, Russian, Arabic and German.
@@ -99,11 +101,15 @@ async fn kafka_messages_in_six_languages_are_exported_unchanged() {
     let mut world = TestCluster::prepare_single(1);
     let kafka = world.add_kafka_listener(1);
     world.start_all().await;
-    let mut messages: Vec<Sample> = samples(22).into_iter().map(|(line, _)| (line, BTreeMap::new())).collect();
-    messages.sort();
-    let values: Vec<&str> = messages.iter().map(|(line, _)| line.as_str()).collect();
-    produce(&mut kafka.connect().await, "topic", &values).await.unwrap();
-    assert_eq!(exported(&world, "kafka_topic:topic").await, messages);
+    let (mut connection, mut expected) = (kafka.connect().await, Vec::new());
+    for (line, fields) in samples(22) {
+        let headers: Vec<_> = fields.iter().map(|(name, value)| (name.as_bytes(), Some(value.as_bytes()))).collect();
+        let sent = batch(None, &[Message { headers: &headers, ..message(&line) }]);
+        connection.produce("topic", 0, &sent).await.unwrap().unwrap();
+        expected.push((line, fields.into_iter().map(|(name, value)| (format!("header_{name}"), value)).collect()));
+    }
+    expected.sort();
+    assert_eq!(exported(&world, "kafka_topic:topic").await, expected);
 }
 
 /// Starts a node with two sales, whose names are fields in the service `fields` and keys of the line in the service `keys`.

@@ -27,6 +27,7 @@ use millpond_core::block::l0::BatchEncoder;
 use millpond_core::deletion::newest_timestamp;
 use millpond_core::id::{IdempotencyKey, ShardId};
 use millpond_core::label::Labels;
+use millpond_core::label::Spelling;
 use millpond_core::limits::{ENTRY_BYTES_MAX, RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, STREAM_TTL};
 use millpond_core::pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput, RunOptions};
 use millpond_core::protocol::kafka::TOPIC_LABEL;
@@ -246,6 +247,8 @@ pub struct ShardSplitOptions {
     pub part_bytes_max: usize,
     /// The tenant's limit of streams per shard, unless the built-in one applies.
     pub streams_max: Option<u32>,
+    /// Older nodes would give consumers the wrong names for Kafka headers that are numbered in [`Spelling::Unicode`].
+    pub header_spelling: Spelling,
 }
 
 /// Decodes and validates a request, and splits it among the initial shards. `acceptance` supplies the current time. `nonce` is a
@@ -505,6 +508,7 @@ mod tests {
         strategy: ShardRoutingStrategy::Hash,
         part_bytes_max: millpond_core::limits::BATCH_RAW_BYTES_MAX,
         streams_max: None,
+        header_spelling: Spelling::Unicode,
     };
 
     fn prepare(

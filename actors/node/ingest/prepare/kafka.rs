@@ -30,7 +30,7 @@ pub(super) fn prepare(
     mut reservation: MemoryReservation,
 ) -> Result<SplitIngestRequest, ProtocolError> {
     let DecodedBatch { request: DecodedRequest { streams, refusals, accepted, bytes_accepted, .. }, content_hash } =
-        decode(topic, header, messages, acceptance, &mut |more| reservation.grow(more as u64))?;
+        decode(topic, header, messages, acceptance, rules.header_spelling, &mut |more| reservation.grow(more as u64))?;
     // Some producers continue with the next sequence number after a rejection, so an empty part takes the message's place. That would let
     // later batches overtake a batch of several messages, which other producers split and send again.
     let is_rejected = !refusals.is_empty();

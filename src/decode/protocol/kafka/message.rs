@@ -14,13 +14,14 @@
 //!   inside a binary message open to search and redaction.
 //! - `binary-name`: the same for a header's name.
 //! - `numbered`: the name has a suffix such as `_2`, because queries could not tell it from a later header's.
+//! - `marked`: the same with [`NUMBER_MARK`], because only Loki's routes could not.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write as _};
 
 use bytes::Bytes;
-use millpond_base::label::label_name;
+use millpond_base::label::{NUMBER_MARK, Spelling, label_name};
 use millpond_base::limits::{LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX};
 use millpond_base::record::{Record, SharedText};
 use millpond_base::routing::{FIELD_BYTES, record_cost};
@@ -36,6 +37,9 @@ const NULL: &str = "null";
 const BINARY: &str = "binary";
 const BINARY_NAME: &str = "binary-name";
 const NUMBERED: &str = "numbered";
+const MARKED: &str = "marked";
+// A record has the same `stable_cost` in both spellings.
+const _: () = assert!(MARKED.len() + NUMBER_MARK.len_utf8() == NUMBERED.len() + "_".len());
 /// The most that the level and the original timestamp add to a record's cost.
 const VARYING_BYTES_MAX: usize = "detected_levelcriticaloriginal_timestamp-9223372036854775808".len() + 2 * FIELD_BYTES;
 /// The memory of a field, without its text.
@@ -72,20 +76,21 @@ struct HeaderField {
     sent: Bytes,
     name: SharedText,
     is_binary: bool,
-    is_numbered: bool,
+    numbering: Option<&'static str>,
 }
 
 /// Builds the records of one batch. Their text shares its buffer.
 pub(super) struct RecordBuilder<'a> {
     messages: &'a Bytes,
+    spelling: Spelling,
     /// The fields of the previous message with headers. The next one usually has the same.
     header_fields: Vec<HeaderField>,
     exceptions: String,
 }
 
 impl<'a> RecordBuilder<'a> {
-    pub(super) fn new(messages: &'a Bytes) -> Self {
-        Self { messages, header_fields: Vec::new(), exceptions: String::new() }
+    pub(super) fn new(messages: &'a Bytes, spelling: Spelling) -> Self {
+        Self { messages, spelling, header_fields: Vec::new(), exceptions: String::new() }
     }
 
     /// Returns the line and the fields of a message in the batch. They may exceed the limits.
@@ -127,11 +132,9 @@ impl<'a> RecordBuilder<'a> {
             self.name_headers(headers, reserve)?;
         }
         for (index, (_, value)) in headers.iter().enumerate() {
-            let HeaderField { is_binary, is_numbered, .. } = self.header_fields[index];
-            for (applies, exception) in [(is_binary, BINARY_NAME), (is_numbered, NUMBERED)] {
-                if applies {
-                    self.note(index, exception);
-                }
+            let HeaderField { is_binary, numbering, .. } = self.header_fields[index];
+            for exception in is_binary.then_some(BINARY_NAME).into_iter().chain(numbering) {
+                self.note(index, exception);
             }
             fields.push((self.header_fields[index].name.clone(), self.text(*value, index, reserve)?));
         }
@@ -147,20 +150,23 @@ impl<'a> RecordBuilder<'a> {
         headers: &[Header<'_>],
         reserve: MemoryReservationCallback<'_>,
     ) -> Result<(), ProtocolError> {
-        let (mut taken, mut number) = (BTreeSet::new(), 1);
+        let (mut taken, mut spelled, mut number) = (BTreeSet::new(), BTreeSet::new(), 1);
         self.header_fields.clear();
         for (sent, _) in headers.iter().rev() {
             let kept = within_limit(sent, LABEL_NAME_BYTES_MAX);
-            // `taken` holds a second copy of the name.
-            reserve_or_fail(size_of::<HeaderField>() + 2 * (HEADER_PREFIX.len() + latin1_len(kept)), reserve)?;
+            // `taken` and `spelled` hold copies of the name.
+            reserve_or_fail(size_of::<HeaderField>() + 3 * (HEADER_PREFIX.len() + latin1_len(kept)), reserve)?;
             let text = std::str::from_utf8(kept).map_or_else(|_| latin1(kept).into(), Cow::from);
-            let (mut name, mut is_numbered) = (format!("{HEADER_PREFIX}{text}"), false);
+            let (mut name, mut numbering) = (format!("{HEADER_PREFIX}{text}"), None);
+            let spelling = self.spelling.name_of(&name).into_owned();
+            let (mark, exception) =
+                if !spelling.is_ascii() && spelled.insert(spelling) { (NUMBER_MARK, MARKED) } else { ('_', NUMBERED) };
             while !taken.insert(label_name(&name).into_owned()) {
                 number += 1;
-                (name, is_numbered) = (format!("{HEADER_PREFIX}{text}_{number}"), true);
+                (name, numbering) = (format!("{HEADER_PREFIX}{text}{mark}{number}"), Some(exception));
             }
             let (sent, is_binary) = (self.messages.slice_ref(sent), matches!(text, Cow::Owned(_)));
-            self.header_fields.push(HeaderField { sent, name: name.into(), is_binary, is_numbered });
+            self.header_fields.push(HeaderField { sent, name: name.into(), is_binary, numbering });
         }
         self.header_fields.reverse();
         Ok(())
@@ -251,7 +257,10 @@ impl<'a> StoredMessage<'a> {
         };
         let headers = fields.iter().filter_map(|(name, value)| Some((header_name(name)?, value)));
         let headers = headers.enumerate().map(|(index, (name, value))| {
-            let name = name.rsplit_once('_').filter(|_| has(&index, NUMBERED)).map_or(name, |(name, _)| name);
+            let name = name
+                .rsplit_once(['_', NUMBER_MARK])
+                .filter(|_| has(&index, NUMBERED) || has(&index, MARKED))
+                .map_or(name, |(name, _)| name);
             (bytes(name, has(&index, BINARY_NAME)), restore(value, &index))
         });
         let original = field(ORIGINAL_TIMESTAMP.as_bytes()).and_then(|time| time.parse().ok());

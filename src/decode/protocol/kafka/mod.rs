@@ -7,7 +7,7 @@ mod message;
 mod tests;
 
 use bytes::Bytes;
-use millpond_base::label::SERVICE_LABEL;
+use millpond_base::label::{SERVICE_LABEL, Spelling};
 use millpond_base::limits::{RECORD_OVERHEAD_BYTES, REQUEST_RECORDS_MAX};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -37,6 +37,7 @@ pub fn decode(
     header: &BatchHeader,
     messages: Bytes,
     bounds: &TimestampBounds,
+    spelling: Spelling,
     reserve: MemoryReservationCallback<'_>,
 ) -> Result<DecodedBatch, ProtocolError> {
     if header.count as usize > REQUEST_RECORDS_MAX {
@@ -47,7 +48,7 @@ pub fn decode(
     if !reserve(header.count as usize * RECORD_OVERHEAD_BYTES) {
         return Err(ProtocolError::OutOfMemory);
     }
-    let (mut validator, mut builder) = (RecordValidator::new(bounds, false), RecordBuilder::new(&messages));
+    let (mut validator, mut builder) = (RecordValidator::new(bounds, false), RecordBuilder::new(&messages, spelling));
     let (mut records, mut content_hash) = (Vec::with_capacity(header.count as usize), 0);
     for number in 1..=header.count as usize {
         let (message, content) = reader.next()?;

@@ -22,7 +22,7 @@ fn batch(messages: &[Message<'_>]) -> Bytes {
 
 fn decoded(messages: &[Message<'_>]) -> DecodedBatch {
     let (header, messages) = BatchHeader::read(&batch(messages)).unwrap();
-    decode("orders", &header, messages, &BOUNDS, &mut |_| true).unwrap()
+    decode("orders", &header, messages, &BOUNDS, Spelling::Unicode, &mut |_| true).unwrap()
 }
 
 fn record(message: Message<'_>) -> Record {
@@ -55,6 +55,25 @@ fn a_message_becomes_a_line_with_its_key_headers_and_level_as_fields() {
     ];
     assert_eq!(fields(&stream.records[0]), expected.map(|(name, value)| (name.to_owned(), value.to_owned())));
     assert_eq!((stream.records[0].line.as_str(), stream.records[0].timestamp), ("disk full", BOUNDS.now));
+}
+
+#[test]
+fn headers_that_differ_only_beyond_ascii_keep_their_spelling_at_the_cost_of_numbered_ones() {
+    let headers: [Header<'_>; 3] = ["用户", "用户", "城市"].map(|name| (name.as_bytes(), None));
+    let sent = Message { headers: &headers, ..text("a") };
+    let (header, messages) = BatchHeader::read(&batch(&[sent])).unwrap();
+    let records = [Spelling::Ascii, Spelling::Unicode].map(|spelling| {
+        let batch = decode("orders", &header, messages.clone(), &BOUNDS, spelling, &mut |_| true).unwrap();
+        batch.request.streams[0].records[0].clone()
+    });
+    let names = records
+        .each_ref()
+        .map(|record| [0, 1, 2].map(|at| Spelling::Unicode.name_of(record.metadata[at].0.as_str())).join(" "));
+    assert_eq!(names, ["header_用户_3 header_用户_2 header_城市", "header_用户_3 header_用户 header_城市"]);
+    assert_eq!(stable_cost(&records[0]), stable_cost(&records[1]));
+    for record in &records {
+        StoredMessage::new(record.timestamp, "a", &fields(record)).with_message(|restored| assert_eq!(*restored, sent));
+    }
 }
 
 #[test]
@@ -100,7 +119,7 @@ fn every_codec_is_decompressed() {
         (Compression::Zstd, zstd::encode_all(&*plain, 1).unwrap()),
     ] {
         let (header, body) = (BatchHeader { compression, ..header }, Bytes::from(body));
-        let read = |grants| decode("orders", &header, body.clone(), &BOUNDS, &mut |_| grants);
+        let read = |grants| decode("orders", &header, body.clone(), &BOUNDS, Spelling::Unicode, &mut |_| grants);
         assert_eq!(read(true), Ok(decoded(&[text("one"), text("two")])), "{compression:?}");
         assert_eq!(read(false), Err(ProtocolError::OutOfMemory), "{compression:?}");
     }
@@ -115,7 +134,8 @@ fn a_wrong_count_is_an_error_before_memory_is_reserved_for_it() {
             reserved += bytes;
             true
         };
-        let outcome = decode("t", &BatchHeader { count, ..header }, messages.clone(), &BOUNDS, &mut reserve);
+        let outcome =
+            decode("t", &BatchHeader { count, ..header }, messages.clone(), &BOUNDS, Spelling::Unicode, &mut reserve);
         assert!(matches!(outcome, Err(ProtocolError::Corrupt { .. })) && reserved < 1_000, "{count}");
     }
 }
