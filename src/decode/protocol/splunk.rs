@@ -13,7 +13,7 @@ use super::collector::RecordCollector;
 use super::document::{each_document, take_time};
 use super::{DecodeOptions, ProtocolError, RejectionReason};
 use crate::json::JsonObjectMembers;
-use crate::normalize::{RawRecord, flatten_into};
+use crate::normalize::{MESSAGE_FIELD, RawRecord, flatten_into};
 use crate::reader::{InputFormat, LogReader, RecordAtLine};
 
 /// Adds the metadata from the event's envelope, falling back to the request's defaults.
@@ -42,6 +42,8 @@ fn event(mut envelope: JsonObjectMembers, collector: &RecordCollector<'_>) -> Re
         Some(document) => RawRecord::of_document(document, time, collector.time_context()),
         None => RawRecord { time: time.into(), text: event.text, ..RawRecord::default() },
     };
+    // Docker's driver has the text of every event in `line`.
+    raw_record.fields.retain(|(name, key)| name.as_bytes() != MESSAGE_FIELD.as_bytes() || key.as_bytes() != b"line");
     if raw_record.time == ParsedTime::Absent && envelope.get("time").is_some() {
         raw_record.time = ParsedTime::Invalid;
     }
