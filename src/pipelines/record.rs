@@ -11,6 +11,10 @@ use crate::PipelineCounts;
 pub(crate) struct PipelineRecord {
     pub(crate) labels: Labels,
     pub(crate) record: Record,
+    /// The labels and the record before each `logql` stage, which may have parted a secret from its key. The oldest is first.
+    pub(crate) earlier: Vec<(Labels, Record)>,
+    /// The values that those stages have copied, under the names by which they read them.
+    pub(crate) copied: TextPairs,
     /// Set by a stage that could not do its work, to the reason. The record is still stored.
     pub(crate) failure: Option<&'static str>,
     pub(crate) may_be_split: bool,
@@ -32,6 +36,8 @@ impl PipelineRecord {
         Self {
             labels: labels.clone(),
             record: record.clone(),
+            earlier: Vec::new(),
+            copied: Vec::new(),
             failure: None,
             may_be_split: false,
             message_key: (record.metadata.iter().find(|(name, _)| name.as_bytes() == MESSAGE_FIELD.as_bytes()))

@@ -530,9 +530,17 @@ fn stages_see_the_member_that_became_the_line_under_its_own_name() {
         (logql(r#"| json e="event" | e="login""#), &named("event"), Some("login")),
         (logql(r#"| json | Message=~"log.*""#), &[("path", "/in")], Some("login")),
         (logql(r#"| json | time!="""#), &[("path", "/in")], Some("login")),
+        (logql(r#"| json | date!=``"#), &[("path", "/in")], Some("login")),
+        (logql("| json | date=~`2027-.*`"), &[("path", "/in")], Some("login")),
+        (logql("| json | date=~`2027-.*`"), &[("date", "2026-01")], None),
+        (r#"{kind='drop', match='| json | t=""'}"#.to_owned(), &[("path", "/in")], Some("login")),
         (r#"{kind='drop', match='| json | event="login"'}"#.to_owned(), &named("event"), None),
         (r#"{kind='drop', match='| json | line!=""'}"#.to_owned(), &[("path", "/in")], Some("login")),
-        (r#"{kind='drop', match='| json | path="/in" or t="x"'}"#.to_owned(), &[("path", "/in")], None),
+        (
+            "{kind='redact', match='| json | t > 5', patterns=['g'], with='#'}".to_owned(),
+            &[("path", "/in")],
+            Some("lo#in"),
+        ),
         (logql(r#"| json | line_format "{{.path}} {{.body}}""#) + SECRET_BODY, &named("body"), Some("/in #")),
         (logql(r#"| line_format "{{__line__}}!""#) + SECRET_BODY, &named("body"), Some("#")),
         (r#"{kind='drop', match='| json | event!=""'}"#.to_owned(), &[("path", "/in")], Some("login")),
@@ -544,6 +552,78 @@ fn stages_see_the_member_that_became_the_line_under_its_own_name() {
     let hidden = run_split(&logql(r#"| json | drop body | line_format "{{.path}}""#), "hunter2", &named("body"));
     assert!(shown(&hidden)[0].ends_with("/in | path=/in"), "{:?}", shown(&hidden));
     assert!(pipeline(&logql(r#"| json | line_format "{{.用户}}""#)).new_key().is_some());
+}
+
+#[test]
+fn a_redaction_follows_a_secret_that_an_earlier_stage_has_copied_from_its_key() {
+    let raw = r#"{"msg":"login","user":"ann","password":"hun\"ter","pin":{"new":"4711"}}"#;
+    let fields = [("user", "ann"), ("password", "hun\"ter"), ("pin.new", "4711")];
+    for (queries, copy) in [
+        (&["| json | label_format x=password"][..], " x=#"),
+        (&["| json", "| label_format x=password"], " x=#"),
+        (&[r#"| json x="password" | drop password"#], " x=#"),
+        (&["| json | label_format x=`a{{.password}}b` | keep x"], " x=a#b"),
+        (&["| json | label_format app=`{{.password}}` | drop password"], r##"app="#""##),
+        (&["| json | line_format `{{.user}} pw{{.password}}` | drop password"], "ann pw# |"),
+        (&["| json | line_format `{{.user}} {{.pin_new}}` | keep user"], "ann # |"),
+    ] {
+        let stages: String = queries.iter().map(|query| format!("{{kind='logql', query='{query}'}}, ")).collect();
+        let stages = stages + "{kind='redact', fields=['password', 'pin'], with='#'}";
+        for output in [run(&stages, &[raw], &[]), run_split(&stages, "login", &fields)] {
+            let shown = shown(&output).concat();
+            assert!(shown.contains(copy) && !shown.contains("hun") && !shown.contains("4711"), "{stages}: {shown}");
+        }
+    }
+    let by_pattern = r"{kind='logql', query='| logfmt | line_format `is {{.n}}`'}, {kind='redact', patterns=['n=(?P<secret>\d+)'], with='#'}";
+    assert!(shown(&run(by_pattern, &["n=12"], &[]))[0].ends_with("is # | n=#"));
+}
+
+#[test]
+fn a_secret_is_followed_from_wherever_a_stage_has_read_it() {
+    const CAPTURE: &str = r"| regexp `(?P<user>\w+),(?P<password>\w+)`";
+    let (secret, users) = ([("password", "hunter2")], [("users", r#"[{"password":"hunter2"}]"#)]);
+    for (query, line, fields) in [
+        ("| drop password", "ann,hunter2", &secret[..]),
+        ("| label_format pw=password", "ann,hunter2", &secret),
+        ("| pattern `<a>,<b>`", "ann,hunter2", &secret),
+        ("| label_format service_name=password", "m", &secret),
+        ("| label_format x=password", "m", &[("password", "a@b.cn hunter2")]),
+        ("| json x=`users[0].password`", "m", &users),
+        ("| json x=`password[0]`", "m", &[("password", r#"["hunter2"]"#)]),
+        (
+            "| json | line_format `{{.p}}` | logfmt | label_format x=password | line_format `m`",
+            "m",
+            &[("p", "password=hunter2")],
+        ),
+        (r"| regexp `=(?P<x>\w+)` | line_format `m`", "password=hunter2", &[]),
+        (&format!("{CAPTURE} | line_format `{{{{.password}}}}!` | keep user"), "ann,hunter2", &[]),
+        (&format!("{CAPTURE} | label_format x=password"), "ann,hunter2", &[]),
+    ] {
+        let redactions = "{kind='redact', builtin=['email']}, {kind='redact', fields=['password']}";
+        let shown =
+            shown(&run_split(&format!("{{kind='logql', query='{query}'}}, {redactions}"), line, fields)).concat();
+        assert!(shown.contains("[REDACTED]") && !shown.contains("hunter"), "{query}: {shown}");
+    }
+}
+
+#[test]
+fn what_only_resembles_a_secret_stays_after_a_stage_that_has_not_read_it() {
+    let stages = "{kind='logql', query='| json | line_format `{{.ip}} {{.order}} {{.admin}}` | drop app'}, {kind='redact', fields=['token'], with='#'}";
+    let fields = [
+        ("ip", "10.0.0.7"),
+        ("order", "A120045"),
+        ("admin", "true"),
+        ("tokens", "1200"),
+        ("token_tries", "0"),
+        ("has_token", "true"),
+        ("token", "shop"),
+    ];
+    let raw = format!("{{{}}}", fields.map(|(name, value)| format!("{name:?}:{value:?}")).join(","));
+    for output in [run(stages, &[&raw], &[]), run_split(stages, "done", &fields)] {
+        let shown = shown(&output).concat();
+        assert!(shown.starts_with(r#"{service_name="shop"} 10.0.0.7 A120045 true |"#), "{shown}");
+        assert!([" order=A120045", " admin=true", " tokens=#"].iter().all(|field| shown.contains(field)), "{shown}");
+    }
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use millpond_base::label::{Labels, Spelling};
 use millpond_base::limits::{LABEL_NAME_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX};
-use millpond_base::record::SharedText;
+use millpond_base::record::{Record, SharedText};
 use millpond_decode::normalize::{MESSAGE_FIELD, access_fields};
 use millpond_query::pipeline::{
     ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, ProcessedRecord, RecordLabels, visible_name,
@@ -37,6 +37,7 @@ impl Stage for LogQlStage {
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
         let derived = record.derived_fields();
+        let mut copied = Vec::new();
         let read = |processed: &ProcessedRecord<'_>, passes| {
             let (metadata, is_complete) = fields(record, &processed.fields, &mut context.names);
             let error = processed.fields.error();
@@ -45,6 +46,7 @@ impl Stage for LogQlStage {
                 error.is_some() || std::ptr::eq(processed.line.as_bytes(), record.record.line.as_bytes());
             let line = (!is_unchanged).then(|| share(&record.record.line, &processed.line));
             let failure = match error {
+                _ if passes == Passes::Unknown && self.0.reads_as_split(record) => Some(UNKNOWN),
                 Some(error) if error == PipelineErrorKind::Json.as_str() => Some("the line is not a JSON object"),
                 Some(_) => Some("a parser, comparison or template set __error__"),
                 None if passes == Passes::Unknown => Some(UNKNOWN),
@@ -52,10 +54,15 @@ impl Stage for LogQlStage {
             };
             (line, metadata, labels(&record.labels, &processed.fields), failure)
         };
-        let Some((line, metadata, labels, failure)) = self.0.run(record, read) else { return Verdict::Drop };
+        let Some((line, metadata, labels, failure)) = self.0.run(record, &mut copied, read) else {
+            return Verdict::Drop;
+        };
+        record.copied.append(&mut copied);
         // Such names may be equal on Loki's routes.
         record.has_new_names |= metadata.iter().any(|(name, _)| !name.as_bytes().is_ascii());
-        (record.record.metadata, record.failure) = (metadata, failure);
+        let output = Record { timestamp: record.record.timestamp, line: record.record.line.clone(), metadata };
+        record.earlier.push((record.labels.clone(), std::mem::replace(&mut record.record, output)));
+        record.failure = failure;
         let is_rewritten = line.is_some();
         if let Some(line) = line {
             record.record.line = line;

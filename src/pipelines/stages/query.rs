@@ -3,12 +3,14 @@
 use millpond_base::deletion::Dialect;
 use millpond_base::label::{Labels, Spelling};
 use millpond_base::record::SharedText;
-use millpond_decode::normalize::{MemberRole, VAGUE_TIME, role};
+use millpond_decode::normalize::{MemberRole, TextPairs, role};
 use millpond_query::QueryError;
 use millpond_query::ast::{LogQlExpr, PipelineStage};
 use millpond_query::filters::CompiledStreamSelector;
 use millpond_query::parser::parse;
-use millpond_query::pipeline::{ERROR, LogPipeline, PipelineErrorKind, PipelineInput, ProcessedRecord};
+use millpond_query::pipeline::{
+    ERROR, LogPipeline, PipelineErrorKind, PipelineInput, ProcessedRecord, RecordLabels, formatted_names,
+};
 use millpond_query::search::needs_unicode;
 
 use super::split::{LeadingJson, has_members};
@@ -24,6 +26,8 @@ pub(super) struct RecordQuery {
     unfiltered: Option<LogPipeline>,
     /// The labels that filters read after a parser.
     parsed_names: Vec<String>,
+    /// The keys and labels whose values a stage copies, each with the label that holds the value.
+    sources: Vec<(SharedText, String)>,
     /// Whether a filter says what to do with errors.
     handles_errors: bool,
     /// Whether a stage may extract labels, which the fields of an access log would shadow.
@@ -41,6 +45,15 @@ pub(super) fn compile(stages: &[PipelineStage]) -> Result<LogPipeline, QueryErro
 /// Returns true if a query, which must be valid, has names that nodes before the cluster version `RECOVERY` reject or lose.
 pub(super) fn uses_unicode(text: &str) -> bool {
     matches!(parse(&with_selector(text)), Ok(LogQlExpr::Logs(logs)) if logs.spelling() == Spelling::Unicode || needs_unicode(&logs))
+}
+
+/// Returns the [sources](RecordQuery::sources) of a stage.
+fn sources_of(stage: &PipelineStage) -> Vec<(SharedText, String)> {
+    if let PipelineStage::Json(keys) | PipelineStage::Logfmt { fields: keys, .. } = stage {
+        let renamed = keys.iter().filter(|key| key.label != key.expression);
+        return renamed.map(|key| (key.expression.as_str().into(), key.label.clone())).collect();
+    }
+    formatted_names(stage).into_iter().map(|name| (name.as_str().into(), name)).collect()
 }
 
 fn with_selector(text: &str) -> String {
@@ -97,13 +110,14 @@ impl RecordQuery {
         };
         let has_parser = !logs.stages.iter().all(|stage| stage.is_filter() || removes(stage) || formats(stage));
         let removes_labels = logs.stages.iter().any(removes);
+        let sources = logs.stages.iter().flat_map(sources_of).collect();
         let others: Vec<_> = logs
             .stages
             .into_iter()
             .filter(|stage| !matches!(stage, PipelineStage::Labels(_) | PipelineStage::Filter(_)))
             .collect();
         let unfiltered = (!parsed_names.is_empty()).then(|| compile(&others)).transpose().map_err(reason)?;
-        Ok(Self { selector, json, rest, unfiltered, parsed_names, handles_errors, has_parser, removes_labels })
+        Ok(Self { selector, json, rest, unfiltered, parsed_names, sources, handles_errors, has_parser, removes_labels })
     }
 
     /// Returns true if a template may make the line out of the members of a document.
@@ -124,7 +138,7 @@ impl RecordQuery {
             let matches = self.rest.leading_line_filters().matches(record.record.line.as_bytes());
             return if matches { Passes::Yes } else { Passes::No };
         }
-        self.run(record, |_, passes| passes).unwrap_or(Passes::No)
+        self.run(record, &mut Vec::new(), |_, passes| passes).unwrap_or(Passes::No)
     }
 
     /// Returns true if a leading `| json` reads the record's fields instead of its line.
@@ -132,10 +146,11 @@ impl RecordQuery {
         self.json.is_some() && record.may_be_split && !is_document(record.record.line.as_str())
     }
 
-    /// Passes the output of the stages to `read`, unless a filter certainly drops the record.
+    /// Passes the output of the stages to `read`, unless a filter certainly drops the record. Adds the values of the sources to `copied`.
     pub(super) fn run<T>(
         &self,
         input: &PipelineRecord,
+        copied: &mut TextPairs,
         read: impl FnOnce(&ProcessedRecord<'_>, Passes) -> T,
     ) -> Option<T> {
         let (PipelineRecord { labels, record, .. }, is_split) = (input, self.reads_as_split(input));
@@ -157,26 +172,37 @@ impl RecordQuery {
             json.before.process(input.timestamp, &mut output).then_some(())?;
             self.rest.leading_line_filters().matches(output.line.as_bytes()).then_some(())?;
         }
+        let mut observe = |labels: &RecordLabels<'_>| {
+            for (source, label) in &self.sources {
+                let is_known = |value| copied.iter().any(|known| known.0 == *source && known.1.as_str() == value);
+                if let Some(value) = labels.get(label).filter(|value| !value.is_empty() && !is_known(*value)) {
+                    copied.push((source.clone(), value.into()));
+                }
+            }
+        };
         let passes = match &self.json {
-            Some(json) if is_split => json.process_split(&self.rest, &input, message_key, &mut output),
+            Some(json) if is_split => json.process_split(&self.rest, &input, message_key, &mut output, &mut observe),
             json => {
                 json.as_ref().is_none_or(|json| json.parser.process(input.timestamp, &mut output))
-                    && self.rest.process(input.timestamp, &mut output)
+                    && self.rest.process_observed(input.timestamp, &mut output, &mut observe)
             }
         };
         let error = output.fields.error().filter(|_| !self.handles_errors);
         let lacks_a_value = || self.parsed_names.iter().any(|name| name != ERROR && output.fields.get(name).is_none());
         let asks_only_if_parsed = self.handles_errors && self.parsed_names.iter().all(|name| name == ERROR);
-        // The member that became the timestamp is gone.
-        let is_time = |name: &String| {
-            matches!(role(name.as_bytes()), MemberRole::Time(..VAGUE_TIME)) && output.fields.get(name).is_none()
-        };
+        // The member that became the timestamp is gone, and the record does not say which it was.
+        let is_time =
+            |name: &String| matches!(role(name.as_bytes()), MemberRole::Time(_)) && output.fields.get(name).is_none();
         if is_unparsed && asks_only_if_parsed
             || is_split && self.parsed_names.iter().any(is_time)
             || passes && error == Some(PipelineErrorKind::LabelFilter.as_str())
             || (is_unparsed || error.is_some()) && lacks_a_value()
         {
-            return Some(read(&if passes { output } else { self.unfiltered.as_ref()?.run(&input)? }, Passes::Unknown));
+            if !passes {
+                output = ProcessedRecord::new(&input, Spelling::Unicode);
+                self.unfiltered.as_ref()?.process_observed(input.timestamp, &mut output, &mut observe).then_some(())?;
+            }
+            return Some(read(&output, Passes::Unknown));
         }
         passes.then(|| read(&output, Passes::Yes))
     }

@@ -8,7 +8,9 @@ use millpond_base::limits::JSON_DEPTH_MAX;
 use millpond_decode::normalize::{MemberRole, is_vague_message_key, role};
 use millpond_query::QueryError;
 use millpond_query::ast::PipelineStage;
-use millpond_query::pipeline::{LabelOrigin, LogPipeline, PipelineInput, ProcessedRecord, RecordLabels};
+use millpond_query::pipeline::{
+    LabelOrigin, LogPipeline, PipelineInput, ProcessedRecord, RecordLabels, formatted_names,
+};
 use serde_json::{Map, Value};
 
 use super::query::compile;
@@ -41,9 +43,7 @@ impl LeadingJson {
     pub(super) fn new(stages: &[PipelineStage]) -> Result<Option<Self>, QueryError> {
         let at = stages.iter().take_while(|stage| stage.is_filter() || **stage == PipelineStage::Decolorize).count();
         let Some(PipelineStage::Json(paths)) = stages.get(at) else { return Ok(None) };
-        let templates = stages
-            .iter()
-            .filter_map(|stage| if let PipelineStage::LineFormat(text) = stage { Some(text.as_str()) } else { None });
+        let templates = stages.iter().filter(|stage| matches!(stage, PipelineStage::LineFormat(_)));
         let text: String = stages[at..].iter().map(|stage| format!("{stage} ")).collect();
         let words: BTreeSet<_> = text.split(|sign: char| !sign.is_ascii_alphanumeric() && sign != '_').collect();
         let synonyms = words.into_iter().filter(|word| {
@@ -56,7 +56,7 @@ impl LeadingJson {
             parser: compile(&stages[at..=at])?,
             has_paths: !paths.is_empty(),
             stage_count: at + 1,
-            formatted: templates.clone().next().map(|_| templates.flat_map(labels_of).collect()),
+            formatted: templates.clone().next().map(|_| templates.flat_map(formatted_names).collect()),
         }))
     }
 
@@ -67,6 +67,7 @@ impl LeadingJson {
         input: &PipelineInput<'a>,
         message_key: Option<&'a str>,
         record: &mut ProcessedRecord<'a>,
+        observe: impl FnMut(&RecordLabels<'_>),
     ) -> bool {
         let message = record.line.clone();
         let usual = if message_key.is_some() { MESSAGE_KEYS.len() } else { self.message_keys.len() };
@@ -82,7 +83,7 @@ impl LeadingJson {
             aliases.iter().for_each(|key| record.fields.set(*key, message.clone(), LabelOrigin::Parsed));
         }
         let is_formatted = self.formatted.as_ref().is_none_or(|names| are_members(names, &record.fields));
-        let passes = after.process(input.timestamp, record);
+        let passes = after.process_observed(input.timestamp, record, observe);
         // The line may be plain text, or a member with another name. A template without its values would destroy it.
         if !is_formatted && !record.line.contains(&*message) {
             record.line = message.clone();
@@ -99,13 +100,6 @@ impl LeadingJson {
         }
         passes
     }
-}
-
-/// Returns the words that follow a dot in the actions of a template.
-fn labels_of(template: &str) -> impl Iterator<Item = String> {
-    let actions = template.split("{{").skip(1).filter_map(|action| action.split("}}").next());
-    let words = actions.flat_map(|action| action.split([' ', '(', ')', '|']));
-    words.filter_map(|word| word.strip_prefix('.').map(str::to_owned))
 }
 
 /// Returns true if a record has all of these labels, and one of them is from a document.

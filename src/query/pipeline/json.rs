@@ -380,7 +380,7 @@ impl JsonPath {
                 };
                 let end = key.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(key.len());
                 if end == 0 || key.starts_with(|first: char| first.is_ascii_digit()) {
-                    return Err(invalid("expected a key"));
+                    return Err(invalid(r#"expected a key of ASCII letters, digits and _, or any key as ["key"]"#));
                 }
                 parts.push(JsonPathStep::Key(key[..end].to_owned()));
                 rest = &key[end..];

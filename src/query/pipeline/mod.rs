@@ -40,6 +40,7 @@ use super::capture::PatternExpr;
 use super::error::{ParseErrorKind, QueryError};
 use super::filters::{LineFilters, invalid_argument};
 use super::lexer::TextPosition;
+use super::template::label_names;
 use extract::KeyParser;
 use fields::LabelLimitExceeded;
 use format::{KeepOrDropStage, LabelFormatter, LineFormatter};
@@ -47,7 +48,7 @@ use json::JsonParser;
 use labels::CompiledLabelFilter;
 use logfmt::LogfmtParser;
 use millpond_base::deletion::Dialect;
-use millpond_base::label::{Labels, Spelling, is_field_name_char};
+use millpond_base::label::{Labels, Spelling};
 use millpond_base::limits::QUERY_REGEXES_MAX;
 use regexp::RegexpParser;
 use search::CompiledSearch;
@@ -287,8 +288,26 @@ impl LogPipeline {
     /// Like [`Self::run`], but leaves a dropped record as the filter saw it. Returns true if the record passes.
     #[inline]
     pub fn process<'a>(&'a self, timestamp: i64, record: &mut ProcessedRecord<'a>) -> bool {
-        self.stored_filters.iter().all(|condition| condition.matches(&mut record.fields))
-            && self.steps.iter().all(|step| step.run(timestamp, record, &self.named))
+        self.process_observed(timestamp, record, |_| {})
+    }
+
+    /// Like [`Self::process`], and shows `observe` the labels before each formatter and at the end.
+    #[inline]
+    pub fn process_observed<'a>(
+        &'a self,
+        timestamp: i64,
+        record: &mut ProcessedRecord<'a>,
+        mut observe: impl FnMut(&RecordLabels<'_>),
+    ) -> bool {
+        let passes = self.stored_filters.iter().all(|condition| condition.matches(&mut record.fields))
+            && self.steps.iter().all(|step| {
+                if matches!(step, CompiledStage::LineFormat(_) | CompiledStage::LabelFormat(_)) {
+                    observe(&record.fields);
+                }
+                step.run(timestamp, record, &self.named)
+            });
+        observe(&record.fields);
+        passes
     }
 
     /// Returns the names that the label filters read, and how many of them come before the first parser or formatter.
@@ -303,23 +322,16 @@ impl LogPipeline {
     }
 }
 
-/// Returns the labels that a formatter may read: those that it renames, and the words after a dot in its templates.
-fn formatted_names(stage: &PipelineStage) -> Vec<String> {
-    let of_template = |text: &str| -> Vec<String> {
-        text.split('.')
-            .skip(1)
-            .filter_map(|rest| rest.split(|sign| !is_field_name_char(sign)).next())
-            .map(str::to_owned)
-            .collect()
-    };
+/// Returns the labels that a formatter reads: those that it renames, and those in its templates.
+pub fn formatted_names(stage: &PipelineStage) -> Vec<String> {
     let of_format = |format: &LabelFormat| match &format.source {
         LabelAssignmentValue::Rename(name) => vec![name.clone()],
-        LabelAssignmentValue::Template(text) => of_template(text),
+        LabelAssignmentValue::Template(text) => label_names(text),
     };
     if let PipelineStage::LabelFormat(formats) = stage {
         return formats.iter().flat_map(of_format).collect();
     }
-    if let PipelineStage::LineFormat(text) = stage { of_template(text) } else { Vec::new() }
+    if let PipelineStage::LineFormat(text) = stage { label_names(text) } else { Vec::new() }
 }
 
 /// Returns true if the stage may rewrite the line.

@@ -17,11 +17,9 @@ pub use parser::{parse, parse_as};
 
 use millpond_base::label::{SERVICE_LABEL, Spelling};
 
-use super::ast::{
-    FilterOperand, LabelAssignmentValue, LabelFormat, LabelMatchOp, LineFilter, LineFilterOp, LogExpr, Matcher,
-    PipelineStage,
-};
+use super::ast::{FilterOperand, LabelMatchOp, LineFilter, LineFilterOp, LogExpr, Matcher, PipelineStage};
 use super::error::QueryError;
+use crate::pipeline::formatted_names;
 use ast::ValueTest;
 
 /// Returns the log query for a plain search of all streams.
@@ -39,16 +37,9 @@ pub fn log_query(text: &str) -> Result<LogExpr, QueryError> {
 pub fn needs_unicode(logs: &LogExpr) -> bool {
     let differs =
         |text: &str| text.contains("@pattern") || !text.is_ascii() && parse(text) != parse_as(text, Spelling::Ascii);
-    let has_name = |template: &str| {
-        let actions = template.split("{{").skip(1).filter_map(|action| action.split("}}").next());
-        actions.flat_map(|action| action.split(['"', '`']).step_by(2)).any(|unquoted| !unquoted.is_ascii())
-    };
-    let sets_from_name =
-        |format: &LabelFormat| matches!(&format.source, LabelAssignmentValue::Template(text) if has_name(text));
     logs.stages.iter().any(|stage| {
         matches!(stage, PipelineStage::Search(text) if differs(text))
-            || matches!(stage, PipelineStage::LineFormat(text) if has_name(text))
-            || matches!(stage, PipelineStage::LabelFormat(formats) if formats.iter().any(sets_from_name))
+            || formatted_names(stage).iter().any(|name| !name.is_ascii())
     })
 }
 

@@ -20,6 +20,7 @@ mod value;
 
 pub use alert::{AlertTemplate, AlertTemplateData};
 pub use error::{TemplateError, TemplateErrorKind};
+use lexer::TemplateToken;
 
 /// The record that a template is rendered for.
 #[derive(Clone, Copy)]
@@ -30,6 +31,18 @@ pub struct TemplateContext<'a> {
     pub timestamp: i64,
     /// Looks up a label for `.label`. A missing label renders as empty.
     pub lookup: &'a dyn Fn(&str) -> Option<&'a str>,
+}
+
+/// Returns the labels that a template names, as `.label` or `$.label`. An invalid template names none.
+pub fn label_names(text: &str) -> Vec<String> {
+    let tokens = lexer::tokens(text).unwrap_or_default();
+    let name = |pair: &[(TemplateToken, usize)]| match pair {
+        [(TemplateToken::Field(_) | TemplateToken::Symbol(")"), _), _] => None,
+        [(TemplateToken::Variable(variable), _), _] if !variable.is_empty() => None,
+        [_, (TemplateToken::Field(name), _)] => Some(name.clone()),
+        _ => None,
+    };
+    tokens.windows(2).filter_map(name).collect()
 }
 
 /// A compiled template.

@@ -3,6 +3,7 @@
 //! All detectors search the original text and their findings are merged, so one replacement cannot hide another secret from its detector.
 
 mod card;
+mod copies;
 mod email;
 mod escapes;
 mod keys;
@@ -92,7 +93,8 @@ impl Stage for RedactStage {
         let (line, mut spans) = (&record.record.line, Vec::new());
         self.find_patterns(line.as_bytes(), &mut spans);
         // A pattern may recognize a secret by the text around it, which a field that was extracted from the line lacks.
-        let known: BTreeSet<&[u8]> = spans.iter().map(|span| &line.as_bytes()[span.clone()]).collect();
+        let known: BTreeSet<&[u8]> =
+            spans.iter().map(|span| &line.as_bytes()[span.clone()]).filter(|secret| !is_keyword(secret)).collect();
         self.find_builtins(line.as_bytes(), &mut spans);
         self.find_named_values(record, &known, &mut spans);
         spans.extend((self.tokens && is_key_material(line.as_bytes())).then_some(0..line.len()));
@@ -131,9 +133,11 @@ impl Stage for RedactStage {
         {
             (record.labels, record.is_redacted) = (labels, true);
         }
+        let searched_line = line.clone();
         if let Some(line) = redacted_line {
             (record.record.line, record.is_redacted) = (line.into(), true);
         }
+        self.redact_copies(&searched_line, record);
         Verdict::Keep
     }
 }
@@ -153,6 +157,38 @@ fn lacks_builtins(text: &[u8]) -> bool {
         weights
     };
     text.len() < BYTES_MAX && text.iter().map(|byte| WEIGHTS[usize::from(*byte)]).sum::<usize>() < *card::DIGITS.start()
+}
+
+/// Returns true for the value of a flag such as `has_password`, which other flags share.
+fn is_keyword(value: &[u8]) -> bool {
+    matches!(value, b"true" | b"false" | b"null")
+}
+
+fn occurrences<'t>(text: &'t [u8], secret: &'t [u8]) -> impl Iterator<Item = Range<usize>> + 't {
+    memmem::find_iter(text, secret).map(|at| at..at + secret.len())
+}
+
+/// A short part of a number or an address with points is not a word.
+fn is_word(text: &[u8], span: &Range<usize>) -> bool {
+    let is_digit = |at: usize| text.get(at).is_some_and(u8::is_ascii_digit);
+    let is_inner_point = |at: usize| {
+        span.len() < SEARCHED_SECRET_BYTES_MIN
+            && text[at] == b'.'
+            && at.checked_sub(1).is_some_and(is_digit)
+            && is_digit(at + 1)
+    };
+    let is_edge = |at: usize| at == text.len() || !text[at].is_ascii_alphanumeric() && !is_inner_point(at);
+    span.start.checked_sub(1).is_none_or(is_edge) && is_edge(span.end)
+}
+
+/// Returns the labels with their new values, if there is one.
+fn with_values(labels: &Labels, values: Vec<Option<String>>) -> Option<Labels> {
+    values.iter().any(Option::is_some).then(|| {
+        let value = |old: &str, new: Option<String>| {
+            new.map_or_else(|| old.to_owned(), |new| truncated(new, LABEL_VALUE_BYTES_MAX))
+        };
+        Labels::new(labels.iter().zip(values).map(|((name, old), new)| (name, value(old, new))))
+    })
 }
 
 fn truncated(mut text: String, bytes_max: usize) -> String {
@@ -192,13 +228,14 @@ impl RedactStage {
         spans.extend(record.message_key.as_ref().filter(|key| is_secret(key)).map(|_| 0..line.len()));
         let fields = record.record.metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         let labels = record.labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
-        let is_edge =
-            |at: Option<usize>| at.and_then(|at| line.get(at)).is_none_or(|byte| !byte.is_ascii_alphanumeric());
         for (_, value) in fields.chain(labels).filter(|(name, value)| {
-            !value.is_empty() && !known.contains(value) && keys.is_in_name(name) && !self.is_exempt(name)
+            !value.is_empty()
+                && !is_keyword(value)
+                && !known.contains(value)
+                && keys.is_in_name(name)
+                && !self.is_exempt(name)
         }) {
-            let found = memmem::find_iter(line, value).map(|at| at..at + value.len());
-            spans.extend(found.filter(|span| is_edge(span.start.checked_sub(1)) && is_edge(Some(span.end))));
+            spans.extend(occurrences(line, value).filter(|span| is_word(line, span)));
         }
     }
 
@@ -225,23 +262,16 @@ impl RedactStage {
         }
         let searched = known.iter().take(REDACTION_SEARCHED_SECRETS_MAX);
         for secret in searched.filter(|secret| (SEARCHED_SECRET_BYTES_MIN..value.len()).contains(&secret.len())) {
-            spans.extend(memmem::find_iter(value, secret).map(|at| at..at + secret.len()));
+            spans.extend(occurrences(value, secret));
         }
         (!spans.is_empty()).then(|| self.replace(&String::from_utf8_lossy(value), spans))
     }
 
     fn redact_labels(&self, labels: &Labels, known: &BTreeSet<&[u8]>) -> Option<Labels> {
         let known_in = |value| if labels.get(SERVICE_LABEL) == Some(value) { &NOTHING_KNOWN } else { known };
-        let redacted: Vec<_> = labels
-            .iter()
-            .map(|(name, value)| self.redact_value(name.as_bytes(), value.as_bytes(), known_in(value)))
-            .collect();
-        redacted.iter().any(Option::is_some).then(|| {
-            let value = |old: &str, new: Option<String>| {
-                new.map_or_else(|| old.to_owned(), |new| truncated(new, LABEL_VALUE_BYTES_MAX))
-            };
-            Labels::new(labels.iter().zip(redacted).map(|((name, old), new)| (name, value(old, new))))
-        })
+        let redacted =
+            labels.iter().map(|(name, value)| self.redact_value(name.as_bytes(), value.as_bytes(), known_in(value)));
+        with_values(labels, redacted.collect())
     }
 
     fn replace(&self, text: &str, mut spans: Vec<Range<usize>>) -> String {

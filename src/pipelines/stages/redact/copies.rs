@@ -1,0 +1,85 @@
+//! Follows the secrets that a `logql` stage has parted from their keys, as `| label_format x=password` does.
+//!
+//! A field or label that no stage has written can equal such a secret only by chance, and stays.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use millpond_base::record::SharedText;
+
+use super::{NOTHING_KNOWN, RedactStage, SEARCHED_SECRET_BYTES_MIN, is_keyword, is_word, occurrences, with_values};
+use crate::record::PipelineRecord;
+
+/// Returns true if an equal value is hardly a coincidence.
+fn is_distinct(secret: &[u8]) -> bool {
+    secret.len() >= SEARCHED_SECRET_BYTES_MIN && !is_keyword(secret)
+}
+
+fn find(secrets: &BTreeSet<&[u8]>, text: &[u8]) -> Vec<Range<usize>> {
+    let found = secrets.iter().flat_map(|secret| occurrences(text, secret));
+    found.filter(|span| is_distinct(&text[span.clone()]) || is_word(text, span)).collect()
+}
+
+impl RedactStage {
+    /// Runs after the detectors, which have searched `searched_line`.
+    pub(super) fn redact_copies(&self, searched_line: &SharedText, record: &mut PipelineRecord) {
+        let PipelineRecord { labels, record, earlier, copied, is_redacted, .. } = record;
+        // The detectors have changed the copies of these values in the same way.
+        let changed = |(name, value): &(SharedText, SharedText)| {
+            Some((name.clone(), self.redact_value(b"", value.as_bytes(), &NOTHING_KNOWN)?.into()))
+        };
+        copied.append(&mut copied.iter().filter_map(changed).collect());
+        let Some((sent_labels, sent)) = earlier.first().filter(|_| self.keys.is_some() || !self.patterns.is_empty())
+        else {
+            return;
+        };
+        let is_secret = |name: &SharedText| self.is_secret_name(name.as_bytes()) && !self.is_exempt(name.as_bytes());
+        let fields = earlier.iter().flat_map(|(_, earlier)| &earlier.metadata);
+        let of_fields: BTreeSet<&[u8]> = fields
+            .filter(|(name, value)| is_distinct(value.as_bytes()) && is_secret(name))
+            .map(|(_, value)| value.as_bytes())
+            .collect();
+        let mut secrets = of_fields.clone();
+        for (_, earlier) in earlier.iter().filter(|(_, earlier)| !copied.is_empty() || earlier.line != *searched_line) {
+            self.add_secrets(earlier.line.as_bytes(), &mut secrets);
+        }
+        let copied = copied.iter().filter(|(name, value)| is_secret(name) || secrets.contains(value.as_bytes()));
+        let copied: BTreeSet<&[u8]> = copied.map(|(_, value)| value.as_bytes()).collect();
+        if secrets.is_empty() && copied.is_empty() {
+            return;
+        }
+
+        let line = record.line.as_bytes();
+        let mut spans = if sent.line == *searched_line { Vec::new() } else { find(&copied, line) };
+        // A stage may have removed or renamed the field, and left its value in the line.
+        let words = of_fields.union(&copied).filter(|secret| is_distinct(secret));
+        spans.extend(words.flat_map(|secret| occurrences(line, secret)).filter(|span| is_word(line, span)));
+        if !spans.is_empty() {
+            (record.line, *is_redacted) = (self.replace(record.line.as_str(), spans).into(), true);
+        }
+        let redacted = |name: &str, value: &str| {
+            let mut spans = find(&copied, value.as_bytes());
+            spans.extend(secrets.contains(value.as_bytes()).then_some(0..value.len()));
+            (!spans.is_empty() && !self.is_exempt(name.as_bytes())).then(|| self.replace(value, spans))
+        };
+        for (name, value) in record.metadata.iter_mut().filter(|field| !sent.metadata.contains(field)) {
+            if let Some(redacted) = redacted(name.as_str(), value.as_str()) {
+                (*value, *is_redacted) = (redacted.into(), true);
+            }
+        }
+        let of_label = |(name, value)| (sent_labels.get(name) != Some(value)).then(|| redacted(name, value)).flatten();
+        if let Some(new) = with_values(labels, labels.iter().map(of_label).collect()) {
+            (*labels, *is_redacted) = (new, true);
+        }
+    }
+
+    /// Adds what the patterns and keys find in a line.
+    fn add_secrets<'l>(&self, line: &'l [u8], secrets: &mut BTreeSet<&'l [u8]>) {
+        let mut spans = Vec::new();
+        self.keys.iter().for_each(|keys| keys.find(line, &mut spans));
+        // A key such as `token` also finds counters and flags.
+        spans.retain(|span| is_distinct(&line[span.clone()]));
+        self.patterns.iter().for_each(|pattern| pattern.find(line, &mut spans));
+        secrets.extend(spans.into_iter().map(|span| &line[span]));
+    }
+}
