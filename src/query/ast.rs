@@ -433,6 +433,16 @@ pub enum MetricExpr {
 }
 
 impl MetricExpr {
+    /// Returns true if a `label_replace` reads a label whose name needs [`Spelling::Unicode`].
+    pub fn replaces_from_unicode_name(&self) -> bool {
+        match self {
+            Self::Number(_) | Self::Vector(_) | Self::Range(_) => false,
+            Self::Aggregate { inner, .. } => inner.replaces_from_unicode_name(),
+            Self::LabelReplace { inner, from, .. } => !from.is_ascii() || inner.replaces_from_unicode_name(),
+            Self::Binary { left, right, .. } => left.replaces_from_unicode_name() || right.replaces_from_unicode_name(),
+        }
+    }
+
     /// Returns the log queries of the range aggregations.
     pub fn logs_mut(&mut self) -> Vec<&mut LogExpr> {
         match self {

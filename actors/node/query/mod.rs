@@ -87,6 +87,8 @@ pub struct QueryRequest {
     /// Makes the response to a log query a page, instead of Loki's response.
     pub page: Option<PageRequest>,
     pub progress: QueryProgress,
+    /// The warning that [`choose_spelling`] has returned.
+    pub(crate) spelling_notice: Option<&'static str>,
 }
 
 /// What happens to a result with more series than `limits.query_series_max`.
@@ -100,12 +102,8 @@ pub enum ExcessSeries {
 
 impl QueryRequest {
     /// Returns the warnings about how the query was run.
-    fn notices(&mut self) -> impl Iterator<Item = String> {
-        let loses_names = |logs: &&mut LogExpr| {
-            logs.spelling() == Spelling::Ascii && needs_unicode(logs) && !logs.to_string().is_ascii()
-        };
-        let of_names = "names beyond ASCII may match other fields until `millpond upgrade finish`";
-        let of_names = self.query.logs_mut().iter().any(loses_names).then(|| of_names.to_owned());
+    fn notices(&self) -> impl Iterator<Item = String> {
+        let of_names = self.spelling_notice.map(str::to_owned);
         self.stale.as_ref().map(|stale| stale.notice.clone()).into_iter().chain(of_names)
     }
 
@@ -122,6 +120,7 @@ impl QueryRequest {
             explain: false,
             cache: true,
             page: None,
+            spelling_notice: None,
             progress,
         }
     }
@@ -295,9 +294,10 @@ impl QueryAdmission {
                 request.query.requests(None).iter().any(|request| request.want.needs_search_support())
             })
             .await?;
-            let is_native = request.page.is_some()
+            let prefers_unicode = request.page.is_some()
+                || matches!(&request.query, Query::Metric(query) if query.expr.replaces_from_unicode_name())
                 || matches!(request.query, Query::Overview(OverviewQuery::Trends(_) | OverviewQuery::FieldCounts(..)));
-            choose_spelling(self.context(), request.query.logs_mut(), is_native)?;
+            request.spelling_notice = choose_spelling(self.context(), request.query.logs_mut(), prefers_unicode)?;
             cost.wait_until_runnable().await?;
             request.progress.set_state(QueryState::Running);
             let is_restricted = request.scope.is_restricted();
@@ -432,22 +432,25 @@ impl QueryAdmission {
     }
 }
 
-/// Gives all pipelines of a query the Unicode spelling if one has or needs it, or if its result `is_native` instead of in Loki's format. During an upgrade,
-/// it keeps the spelling that older nodes know, or fails if it has asked for the other.
+/// Gives all pipelines of a query the Unicode spelling if one has or needs it, or if the caller prefers it, as Millpond's own routes do.
+///
+/// During an upgrade, a query that has asked for it fails. Any other keeps the spelling that older nodes know, and may get a warning.
 pub(crate) fn choose_spelling<'q>(
     context: &NodeContext,
     pipelines: impl IntoIterator<Item = &'q mut LogExpr>,
-    is_native: bool,
-) -> Result<(), QueryError> {
+    prefers_unicode: bool,
+) -> Result<Option<&'static str>, QueryError> {
     let pipelines = Vec::from_iter(pipelines);
     let has_asked = pipelines.iter().any(|logs| logs.spelling() == Spelling::Unicode);
     if context.state.cluster().version() < ClusterVersion::RECOVERY {
-        return if has_asked { Err(QueryError::UnicodeUnavailable) } else { Ok(()) };
+        let loses_names = pipelines.iter().any(|logs| needs_unicode(logs) && !logs.to_string().is_ascii());
+        let notice = loses_names.then_some("names beyond ASCII may match other fields until `millpond upgrade finish`");
+        return if has_asked { Err(QueryError::UnicodeUnavailable) } else { Ok(notice) };
     }
-    if is_native || has_asked || pipelines.iter().any(|logs| needs_unicode(logs)) {
+    if prefers_unicode || has_asked || pipelines.iter().any(|logs| needs_unicode(logs)) {
         pipelines.into_iter().for_each(LogExpr::use_unicode);
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Cancels a query in its querier when dropped.

@@ -329,7 +329,7 @@ impl GatheredResults {
     }
 
     /// Merges the result and passes it to `read`. Blocking.
-    pub(super) fn into_value<T>(mut self, read: impl FnOnce(QueryResult) -> T) -> Result<T, QueryError> {
+    pub(super) fn into_value<T>(self, read: impl FnOnce(QueryResult) -> T) -> Result<T, QueryError> {
         let mut result = self.gather.finish()?;
         result.notices.extend(self.request.notices());
         Ok(read(result))
@@ -337,7 +337,7 @@ impl GatheredResults {
 
     /// Merges and encodes the response, in a time slice that `began` then. Blocking.
     pub(super) fn into_reply(self, began: Instant) -> Result<QueryReply, QueryError> {
-        let Self { mut request, gather, mut held, queued, since, gather_time, .. } = self;
+        let Self { request, gather, mut held, queued, since, gather_time, .. } = self;
         let mut answer = gather.finish()?;
         answer.notices.extend(request.notices());
         if request.scope.is_restricted() {

@@ -188,6 +188,7 @@ impl TestNode {
             explain: false,
             cache: true,
             page: None,
+            spelling_notice: None,
             progress: QueryProgress::default(),
         };
         Ok(serde_json::from_slice(&self.admission.query(question).await?.whole()).unwrap())

@@ -99,13 +99,8 @@ impl LogQlParser {
             return Err(TextPosition { line: 1, column: 1 }.error(cause));
         }
         let tokens = tokens(text);
-        // Only the source label of `label_replace` is a string between two commas, and before a last one.
-        let is_source = |tokens: &[(LogQlToken, TextPosition)]| {
-            use LogQlToken::{Symbol, Text};
-            matches!(tokens, [(Symbol(","), _), (Text(name), _), (Symbol(","), _), (Text(_), _), (Symbol(")"), _)] if !name.is_ascii())
-        };
-        let has_unicode_name = tokens.windows(5).any(is_source)
-            || tokens.iter().any(|(token, _)| matches!(token, LogQlToken::Name(name) if !name.is_ascii()));
+        let has_unicode_name =
+            tokens.iter().any(|(token, _)| matches!(token, LogQlToken::Name(name) if !name.is_ascii()));
         Ok(Self { limits, tokens, at: 0, nodes: 0, open: 0, regexes: 0, stages: Vec::new(), has_unicode_name })
     }
 

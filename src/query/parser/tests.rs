@@ -470,8 +470,7 @@ fn metric() -> impl Strategy<Value = MetricExpr> {
     ];
     leaf.prop_recursive(4, 12, 2, |inner| {
         let aggregate = (prop::sample::select(AggregateOp::ALL.to_vec()), 1..=u32::MAX, grouping(), inner.clone());
-        // A source label beyond ASCII would add a stage.
-        let texts = (text(), text(), "[ -~]{0,8}", text());
+        let texts = (text(), text(), text(), text());
         prop_oneof![
             aggregate.prop_map(|(op, parameter, grouping, inner)| MetricExpr::Aggregate {
                 op,

@@ -112,6 +112,7 @@ impl QueryRequestContext {
             explain,
             cache: *cache,
             page: None,
+            spelling_notice: None,
             progress: self.progress.clone(),
         })
     }
