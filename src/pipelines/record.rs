@@ -18,11 +18,24 @@ pub(crate) struct PipelineRecord {
     /// Set by a stage that could not do its work, to the reason. The record is still stored.
     pub(crate) failure: Option<&'static str>,
     pub(crate) may_be_split: bool,
+    pub(crate) json: JsonState,
     /// The member of a split document that the line is, if the record names it.
     pub(crate) message_key: Option<SharedText>,
     pub(crate) is_redacted: bool,
     /// Set by a stage after which two fields may have the same name.
     pub(crate) has_new_names: bool,
+}
+
+/// What the `| json` of an earlier stage has left for the later ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum JsonState {
+    /// All that it extracted is in the fields, or there was none.
+    AsFields,
+    /// The record was split, and its line is still the message.
+    Split,
+    /// The record was split, and its line has been rewritten since.
+    Rewritten,
+    Failed,
 }
 
 /// Returns true if `name` is how a stored field was sent, how LogQL spells it, or how earlier releases numbered it.
@@ -40,6 +53,7 @@ impl PipelineRecord {
             copied: Vec::new(),
             failure: None,
             may_be_split: false,
+            json: JsonState::AsFields,
             message_key: (record.metadata.iter().find(|(name, _)| name.as_bytes() == MESSAGE_FIELD.as_bytes()))
                 .map(|(_, key)| key.clone()),
             is_redacted: false,

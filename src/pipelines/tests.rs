@@ -595,6 +595,7 @@ fn a_secret_is_followed_from_wherever_a_stage_has_read_it() {
             "m",
             &[("p", "password=hunter2")],
         ),
+        (r"| line_format `{{.url}}` | regexp `=(?P<x>\w+)` | line_format `m`", "m", &[("url", "/?password=hunter2")]),
         (r"| regexp `=(?P<x>\w+)` | line_format `m`", "password=hunter2", &[]),
         (&format!("{CAPTURE} | line_format `{{{{.password}}}}!` | keep user"), "ann,hunter2", &[]),
         (&format!("{CAPTURE} | label_format x=password"), "ann,hunter2", &[]),
@@ -623,6 +624,65 @@ fn what_only_resembles_a_secret_stays_after_a_stage_that_has_not_read_it() {
         let shown = shown(&output).concat();
         assert!(shown.starts_with(r#"{service_name="shop"} 10.0.0.7 A120045 true |"#), "{shown}");
         assert!([" order=A120045", " admin=true", " tokens=#"].iter().all(|field| shown.contains(field)), "{shown}");
+    }
+}
+
+#[test]
+fn later_stages_treat_a_raw_and_a_split_record_alike_after_json() {
+    let (raw, fields) = (r#"{"@timestamp":"1","msg":"paid 7","region":"eu"}"#, [("region", "eu")]);
+    let logql = |query: &str| format!("{{kind='logql', query='{query}'}}");
+    let message = logql("| line_format `{{.msg}}`");
+    for (stages, expected) in [
+        (message.clone(), Some("paid 7")),
+        (
+            format!("{{kind='labels', names=['region']}}, {}", logql("| line_format `{{.region}} {{.msg}}`")),
+            Some("eu paid 7"),
+        ),
+        (format!("{}, {message}", logql("| msg=~`paid.*`")), Some("paid 7")),
+        (format!("{}, {message}", logql("| _timestamp=`1`")), Some("paid 7")),
+        (format!("{}, {}", logql("| line_format `{{.msg}}!`"), logql("| msg=`paid 7`")), Some("paid 7!")),
+        (logql("| msg=`other`"), None),
+        ("{kind='drop', match='| msg=`paid 7`'}".to_owned(), None),
+        (format!("{message}, {{kind='redact', match='| msg=`paid 7`', patterns=['7'], with='#'}}"), Some("paid #")),
+    ] {
+        let stages = format!("{}, {stages}", logql("| json"));
+        let outputs = [run(&stages, &[raw], &[]), run_split(&stages, "paid 7", &fields)];
+        assert_eq!(outputs.each_ref().map(only_line), [expected; 2], "{stages}");
+    }
+}
+
+#[test]
+fn a_line_that_no_parser_has_read_is_neither_blanked_nor_dropped_by_a_later_stage() {
+    for stages in [
+        "{kind='logql', query='| logfmt | line_format `{{.app}} {{.pid}} {{.msg}}`'}",
+        "{kind='logql', query='| regexp `^INFO (?P<m>.*)` | line_format `{{.m}}` | drop m'}",
+        "{kind='logql', query='| logfmt | drop __error__ | json | drop __error__ | line_format `{{.text}}`'}",
+        "{kind='logql', query='| logfmt'}, {kind='logql', query='| line_format `{{.app}} {{.text}}`'}",
+        "{kind='logql', query='| json'}, {kind='logql', query='| line_format `{{.msg}}`'}",
+        "{kind='logql', query='| json'}, {kind='drop', match='| status!~`5..`'}",
+    ] {
+        let fields: &[_] = if stages.contains("pid") { &[("pid", "7")] } else { &[] };
+        for output in [run(stages, &["panic: boom"], fields), run_split(stages, "panic: boom", fields)] {
+            assert_eq!((only_line(&output), output.1.failed), (Some("panic: boom"), 1), "{stages}");
+        }
+    }
+    for (template, line) in [("{{.a}}{{.absent}}", "1"), ("{{.app}}", "shop"), ("{{.absent}}{{upper __line__}}", "A=1")]
+    {
+        let stage = format!("{{kind='logql', query='| logfmt | line_format `{template}`'}}");
+        assert_eq!(only_line(&run(&stage, &["a=1"], &[])), Some(line));
+    }
+}
+
+#[test]
+fn a_secret_in_a_list_or_in_the_debug_output_of_a_program_is_replaced_whole() {
+    for (line, expected) in [
+        ("{'password': b'a b'}", "{'password': b'#'}"),
+        (r#"password: Some("a b") x"#, r##"password: Some("#") x"##),
+        ("password=[a, b] x", "password=# x"),
+        ("password=[a x=1", "password=# x=1"),
+        (r#"{"m":"password=b"}"#, r#"{"m":"password=#"}"#),
+    ] {
+        assert_eq!(redacted(&pipeline(ALL), line), expected);
     }
 }
 

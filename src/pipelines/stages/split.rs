@@ -32,10 +32,22 @@ pub(super) struct LeadingJson {
     pub(super) formatted: Option<Vec<String>>,
 }
 
+/// Returns the role of the member that LogQL spells as `name`, as `_timestamp` for `@timestamp` or `t__date` for MongoDB's `t.$date`.
+pub(super) fn role_of_label(name: &str) -> MemberRole {
+    let own = role(name.strip_suffix("__date").unwrap_or(name).as_bytes());
+    let with_sign = name.strip_prefix('_').filter(|_| own == MemberRole::Other);
+    with_sign.map_or(own, |rest| role(format!("@{rest}").as_bytes()))
+}
+
+/// Returns true for a field that a line of plain text may have too.
+pub(super) fn is_added(name: &str) -> bool {
+    ADDED_FIELDS.contains(&name)
+}
+
 /// Returns true if a record has fields that can be the members of a document.
 pub(super) fn has_members(input: &PipelineInput<'_>) -> bool {
     // `send` and the agent make that member a label.
-    input.labels.get("level").is_some() || input.metadata.iter().any(|(name, _)| !ADDED_FIELDS.contains(name))
+    input.labels.get("level").is_some() || input.metadata.iter().any(|(name, _)| !is_added(name))
 }
 
 impl LeadingJson {
@@ -104,8 +116,7 @@ impl LeadingJson {
 
 /// Returns true if a record has all of these labels, and one of them is from a document.
 fn are_members(names: &[String], fields: &RecordLabels<'_>) -> bool {
-    let is_member =
-        |name: &String| fields.origin(name) != Some(LabelOrigin::Stream) && !ADDED_FIELDS.contains(&name.as_str());
+    let is_member = |name: &String| fields.origin(name) != Some(LabelOrigin::Stream) && !is_added(name);
     names.iter().all(|name| fields.get(name).is_some()) && names.iter().any(is_member)
 }
 

@@ -41,7 +41,8 @@ impl RedactStage {
             .collect();
         let mut secrets = of_fields.clone();
         for (_, earlier) in earlier.iter().filter(|(_, earlier)| !copied.is_empty() || earlier.line != *searched_line) {
-            self.add_secrets(earlier.line.as_bytes(), &mut secrets);
+            let values = earlier.metadata.iter().map(|(_, value)| value);
+            values.chain([&earlier.line]).for_each(|text| self.add_secrets(text.as_bytes(), &mut secrets));
         }
         let copied = copied.iter().filter(|(name, value)| is_secret(name) || secrets.contains(value.as_bytes()));
         let copied: BTreeSet<&[u8]> = copied.map(|(_, value)| value.as_bytes()).collect();
@@ -73,7 +74,7 @@ impl RedactStage {
         }
     }
 
-    /// Adds what the patterns and keys find in a line.
+    /// Adds what the patterns and keys find in a line or a value.
     fn add_secrets<'l>(&self, line: &'l [u8], secrets: &mut BTreeSet<&'l [u8]>) {
         let mut spans = Vec::new();
         self.keys.iter().for_each(|keys| keys.find(line, &mut spans));

@@ -33,8 +33,12 @@ pub(super) const QUOTES: [&[u8]; 15] = [
     b"'",
 ];
 const SEPARATORS: [&[u8]; 8] = [b"=>", b"=", b":", b"%3D", b"%3A", "：".as_bytes(), "＝".as_bytes(), br"\uff1a"];
+/// What Python and Rust print before the quote of a value.
+const WRAPPERS: [&[u8]; 3] = [b"Some(", b"String(", b"b"];
 /// These end a value in text without spaces.
 const CLAUSE_ENDS: [&str; 3] = ["，", "；", "。"];
+/// The longest list after a key without quotes.
+const LIST_BYTES_MAX: usize = 256;
 /// A shorter key must start a word, so that `pin` is not found in `spin`.
 const DISTINCT_KEY_BYTES: usize = 6;
 /// The longest continuation of a name after the key, and the longest run of other filler.
@@ -209,6 +213,10 @@ fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
     // In `password= next=1` the value is empty.
     let spaces: &[&[u8]] = if separator == b"=" && spaced == closed { &[] } else { &[b" ", b"\t"] };
     let start = skip(text, spaced + separator.len(), spaces);
+    let is_wrapper = |length: &usize| {
+        prefix_length(&text[start + length..], &QUOTES).is_some() && (*length > 1 || text[start + 1] == b'\'')
+    };
+    let start = start + prefix_length(&text[start..], &WRAPPERS).filter(is_wrapper).unwrap_or(0);
     if let Some(length) = prefix_length(&text[start..], &QUOTES) {
         // The quote may instead close a JSON string that ends with the key.
         let closes = !is_quoted && length == 1 && matches!(text[start + 1..], [] | [b'}'] | [b',', b'"', ..]);
@@ -224,7 +232,11 @@ fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
         _ if !separator.is_ascii() => BareValue::Clause,
         _ => BareValue::Word,
     };
-    Some(start..end_of_bare(text, start, kind))
+    // An unclosed bracket must not be searched to the end of the line for each key.
+    let near = &text[..text.len().min(start + LIST_BYTES_MAX)];
+    let list =
+        (text.get(start) == Some(&b'[')).then(|| end_of_brackets(near, start)).filter(|end| text[end - 1] == b']');
+    Some(start..end_of_bare(text, start, kind).max(list.unwrap_or(0)))
 }
 
 pub(super) fn end_of_quoted(text: &[u8], mut at: usize, quote: &[u8]) -> usize {
