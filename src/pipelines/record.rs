@@ -18,7 +18,7 @@ pub(crate) struct PipelineRecord {
     /// Set by a stage that could not do its work, to the reason. The record is still stored.
     pub(crate) failure: Option<&'static str>,
     pub(crate) may_be_split: bool,
-    pub(crate) json: JsonState,
+    pub(crate) parsed: ParseState,
     /// The member of a split document that the line is, if the record names it.
     pub(crate) message_key: Option<SharedText>,
     pub(crate) is_redacted: bool,
@@ -26,16 +26,33 @@ pub(crate) struct PipelineRecord {
     pub(crate) has_new_names: bool,
 }
 
-/// What the `| json` of an earlier stage has left for the later ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum JsonState {
-    /// All that it extracted is in the fields, or there was none.
-    AsFields,
-    /// The record was split, and its line is still the message.
+/// What the queries of earlier stages have found out, so that one query and several give the same result.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ParseState {
+    pub(crate) json: JsonOutcome,
+    pub(crate) message: MessagePlace,
+    /// Whether parsers have run on the current line, and then whether one has extracted something.
+    pub(crate) has_matched: Option<bool>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum JsonOutcome {
+    /// `| json` has read the line, or has not run.
+    #[default]
+    Complete,
+    /// It has found the members in the fields, except those that became the timestamp, the line or labels.
     Split,
-    /// The record was split, and its line has been rewritten since.
-    Rewritten,
     Failed,
+}
+
+/// Where the member is that `| json` would have extracted, had it not become the line of a split record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum MessagePlace {
+    #[default]
+    Nowhere,
+    Line,
+    /// A stage has replaced the line. The field is stored only if the last line lacks its value.
+    Field(SharedText),
 }
 
 /// Returns true if `name` is how a stored field was sent, how LogQL spells it, or how earlier releases numbered it.
@@ -53,7 +70,7 @@ impl PipelineRecord {
             copied: Vec::new(),
             failure: None,
             may_be_split: false,
-            json: JsonState::AsFields,
+            parsed: ParseState::default(),
             message_key: (record.metadata.iter().find(|(name, _)| name.as_bytes() == MESSAGE_FIELD.as_bytes()))
                 .map(|(_, key)| key.clone()),
             is_redacted: false,
@@ -97,6 +114,10 @@ impl PipelineRecord {
     }
 
     pub(crate) fn finish(mut self, counts: &mut PipelineCounts) -> (Labels, Record) {
+        if let MessagePlace::Field(place) = &self.parsed.message {
+            let Record { line, metadata, .. } = &mut self.record;
+            metadata.retain(|(name, value)| name != place || !line.as_str().contains(value.as_str()));
+        }
         counts.truncated += u64::from(finish_again(&mut self.record, self.has_new_names).is_some());
         counts.redacted += u64::from(self.is_redacted);
         (self.labels, self.record)

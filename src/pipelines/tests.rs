@@ -642,6 +642,10 @@ fn later_stages_treat_a_raw_and_a_split_record_alike_after_json() {
         (format!("{}, {message}", logql("| _timestamp=`1`")), Some("paid 7")),
         (format!("{}, {}", logql("| line_format `{{.msg}}!`"), logql("| msg=`paid 7`")), Some("paid 7!")),
         (logql("| msg=`other`"), None),
+        (logql(r"| regexp `(?P<n>7)` | line_format `{{.msg}} ({{.n}})`"), Some("paid 7 (7)")),
+        (format!("{}, {}", logql("| decolorize"), logql("| line_format `{{.region}} {{.msg}}`")), Some("eu paid 7")),
+        (format!("{}, {message}", logql("| line_format `{{.region}}`")), Some("paid 7")),
+        (logql("| line_format `{{.msg}}{{.message}}`"), Some("paid 7")),
         ("{kind='drop', match='| msg=`paid 7`'}".to_owned(), None),
         (format!("{message}, {{kind='redact', match='| msg=`paid 7`', patterns=['7'], with='#'}}"), Some("paid #")),
     ] {
@@ -652,13 +656,48 @@ fn later_stages_treat_a_raw_and_a_split_record_alike_after_json() {
 }
 
 #[test]
+fn a_wrapped_line_is_unwrapped_from_a_raw_and_a_split_record() {
+    for (inner, query, expected) in [
+        (r#"{"msg":"down"}"#, "| json | line_format `{{.log}}` | json | __error__=`` | line_format `{{.msg}}`", "down"),
+        (r#"{"msg":"down"}"#, "| json log | line_format `{{.log}}` |= `down`", r#"{"msg":"down"}"#),
+        (
+            "msg=down",
+            "| json | log!=`` | line_format `{{.log}}` | logfmt | msg=`down` | line_format `{{.msg}}`",
+            "down",
+        ),
+    ] {
+        let (stage, raw) = (format!("{{kind='logql', query='{query}'}}"), format!(r#"{{"log":{inner:?}}}"#));
+        let outputs = [run(&stage, &[&raw], &[]), run_split(&stage, inner, &[("stream", "stdout")])];
+        assert_eq!(outputs.each_ref().map(only_line), [Some(expected); 2], "{query}");
+    }
+}
+
+#[test]
+fn a_template_masks_a_split_record_and_leaves_no_copy_of_what_was_dropped() {
+    for (queries, expected) in [
+        (&["| json | line_format `{{ __line__ | replace \"7\" \"#\" }}`"][..], "pin # | user=ann"),
+        (&["| json | line_format `{{ .msg | replace \"7\" \"#\" }}{{.err}}`", "| drop msg"], "pin # | user=ann"),
+        (&["| json | label_format msg=`pin #`", "| line_format `{{.msg}}`"], "pin # | user=ann"),
+        (&["| json", "| line_format `{{.user}}{{.err}}`"], "ann | user=ann message=pin 7"),
+        (&["| json", "| line_format `{{.user}}`", "| keep user"], "ann | user=ann"),
+    ] {
+        let stages: Vec<_> = queries.iter().map(|query| format!("{{kind='logql', query='{query}'}}")).collect();
+        let shown = shown(&run_split(&stages.join(","), "pin 7", &[("user", "ann")])).concat();
+        assert!(shown.ends_with(expected), "{queries:?}: {shown}");
+    }
+    let mask = "{kind='logql', query='| json'}, {kind='logql', match='| env!=`dev`', query='| line_format `{{ __line__ | trunc 3 }}`'}";
+    assert_eq!(only_line(&run(mask, &["pin 7"], &[])), Some("pin"));
+}
+
+#[test]
 fn a_line_that_no_parser_has_read_is_neither_blanked_nor_dropped_by_a_later_stage() {
     for stages in [
         "{kind='logql', query='| logfmt | line_format `{{.app}} {{.pid}} {{.msg}}`'}",
         "{kind='logql', query='| regexp `^INFO (?P<m>.*)` | line_format `{{.m}}` | drop m'}",
         "{kind='logql', query='| logfmt | drop __error__ | json | drop __error__ | line_format `{{.text}}`'}",
         "{kind='logql', query='| logfmt'}, {kind='logql', query='| line_format `{{.app}} {{.text}}`'}",
-        "{kind='logql', query='| json'}, {kind='logql', query='| line_format `{{.msg}}`'}",
+        "{kind='logql', query='| logfmt | label_format level=`info` | line_format `{{.level}} {{.msg}}`'}",
+        "{kind='logql', query='| json'}, {kind='logql', query='| line_format `{{.user}}`'}",
         "{kind='logql', query='| json'}, {kind='drop', match='| status!~`5..`'}",
     ] {
         let fields: &[_] = if stages.contains("pid") { &[("pid", "7")] } else { &[] };

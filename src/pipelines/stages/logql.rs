@@ -6,15 +6,14 @@ use millpond_base::label::{Labels, Spelling};
 use millpond_base::limits::{LABEL_NAME_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX};
 use millpond_base::record::{Record, SharedText};
 use millpond_decode::normalize::{MESSAGE_FIELD, access_fields};
-use millpond_query::pipeline::{
-    ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, ProcessedRecord, RecordLabels, visible_name,
-};
+use millpond_query::pipeline::{ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels, visible_name};
 use serde::Deserialize;
 
 use super::labels::is_valid_label;
-use super::query::{Passes, RecordQuery, RunNotes, UNKNOWN};
+use super::query::{Passes, RecordQuery, UNKNOWN};
+use super::steps::QueryRun;
 use super::{Stage, StageContext, Verdict};
-use crate::record::{JsonState, PipelineRecord};
+use crate::record::{JsonOutcome, MessagePlace, PipelineRecord};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -37,33 +36,25 @@ impl Stage for LogQlStage {
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
         let derived = record.derived_fields();
-        let (mut notes, formats_members) = (RunNotes::default(), self.0.formats_members(record));
-        let read = |processed: &ProcessedRecord<'_>, passes, notes: &RunNotes| {
-            let (metadata, is_complete) = fields(record, &processed.fields, &mut context.names);
-            let error = processed.fields.error();
-            // After an error, a template would write a line without the values that it expected, and the text would be lost.
-            let loses_line = self.0.loses_line(record, notes);
-            let is_unchanged =
-                error.is_some() || loses_line || std::ptr::eq(processed.line.as_bytes(), record.record.line.as_bytes());
-            let line = (!is_unchanged).then(|| share(&record.record.line, &processed.line));
-            let failure = match error {
-                _ if passes == Passes::Unknown && self.0.reads_as_split(record) => Some(UNKNOWN),
+        let read = |run: QueryRun<'_>, passes| {
+            let QueryRun { output, state, copied, loses_line, has_new_line, .. } = run;
+            let (metadata, is_complete) = fields(record, &output.fields, &mut context.names);
+            let is_unchanged = std::ptr::eq(output.line.as_bytes(), record.record.line.as_bytes());
+            let line = (!is_unchanged).then(|| share(&record.record.line, &output.line));
+            let failure = match output.fields.error() {
                 Some(error) if error == PipelineErrorKind::Json.as_str() => Some("the line is not a JSON object"),
                 Some(_) => Some("a parser, comparison or template set __error__"),
                 None if passes == Passes::Unknown => Some(UNKNOWN),
-                None if loses_line => Some("a template has no value from the line"),
+                None if loses_line => Some("a template lacks the values of the line"),
                 None => (!is_complete).then_some("the extracted fields do not all fit in a record"),
             };
-            (line, metadata, labels(&record.labels, &processed.fields), failure)
+            (line, metadata, labels(&record.labels, &output.fields), failure, (state, copied, has_new_line))
         };
-        let Some((line, metadata, labels, failure)) = self.0.run(record, &mut notes, read) else {
-            return Verdict::Drop;
-        };
-        record.copied.append(&mut notes.copied);
-        record.json = notes.json.unwrap_or(record.json);
-        if record.json == JsonState::Split && line.as_ref().is_some_and(|line| *line != record.record.line) {
-            record.json = JsonState::Rewritten;
-        }
+        let Some((line, metadata, labels, failure, notes)) = self.0.run(record, read) else { return Verdict::Drop };
+        let (state, mut copied, has_new_line) = notes;
+        let has_left_line = has_new_line && state.json != JsonOutcome::Complete && state.message != MessagePlace::Line;
+        record.parsed = state;
+        record.copied.append(&mut copied);
         // Such names may be equal on Loki's routes.
         record.has_new_names |= metadata.iter().any(|(name, _)| !name.as_bytes().is_ascii());
         let output = Record { timestamp: record.record.timestamp, line: record.record.line.clone(), metadata };
@@ -72,7 +63,7 @@ impl Stage for LogQlStage {
         let is_rewritten = line.is_some();
         if let Some(line) = line {
             record.record.line = line;
-            if formats_members && record.message_key.take().is_some() {
+            if has_left_line && record.message_key.take().is_some() {
                 record.record.metadata.retain(|(name, _)| name.as_bytes() != MESSAGE_FIELD.as_bytes());
             }
             // They would keep what the new line leaves out.

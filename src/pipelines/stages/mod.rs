@@ -7,6 +7,7 @@ mod query;
 mod redact;
 mod sample;
 mod split;
+mod steps;
 mod time;
 
 use millpond_base::label::Labels;
@@ -16,9 +17,11 @@ use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
 use self::query::{Passes, RecordQuery, UNKNOWN};
-use crate::record::PipelineRecord;
+use crate::record::{JsonOutcome, PipelineRecord};
 
 const REDACT: &str = "redact";
+const DROP: &str = "drop";
+const SAMPLE: &str = "sample";
 
 /// The keys that nodes reject if they predate the cluster version `RECOVERY`.
 const NEW_KEYS: [&str; 2] = ["exempt", "format"];
@@ -28,8 +31,8 @@ const KINDS: [StageKind; 6] = [
     StageKind::of::<labels::LabelsStage>("labels"),
     StageKind::of::<time::TimeStage>("time"),
     StageKind::of::<redact::RedactStage>(REDACT),
-    StageKind { needs_match: true, ..StageKind::of::<drop::DropStage>("drop") },
-    StageKind::of::<sample::SampleStage>("sample"),
+    StageKind { needs_match: true, ..StageKind::of::<drop::DropStage>(DROP) },
+    StageKind::of::<sample::SampleStage>(SAMPLE),
 ];
 
 /// One step of a pipeline. It has no clock, randomness or state, so every node treats a record in the same way.
@@ -149,7 +152,13 @@ impl ConditionalStage {
         if !context.selected.get(&record.labels, || query.selects(&record.labels)) {
             return false;
         }
+        let (json, may_drop) = (record.parsed.json, [DROP, SAMPLE].contains(&self.kind));
+        // The failure of an earlier `| json` is no reason to skip a stage that keeps the record, and may mask it.
+        if json == JsonOutcome::Failed && !may_drop && !self.is_redaction() {
+            record.parsed.json = JsonOutcome::Complete;
+        }
         let mut passes = query.passes(record);
+        record.parsed.json = json;
         // A line with fields may still be plain text, so a redaction also runs if it matches as that.
         if passes == Passes::No && self.is_redaction() && query.reads_as_split(record) {
             record.may_be_split = false;

@@ -288,26 +288,8 @@ impl LogPipeline {
     /// Like [`Self::run`], but leaves a dropped record as the filter saw it. Returns true if the record passes.
     #[inline]
     pub fn process<'a>(&'a self, timestamp: i64, record: &mut ProcessedRecord<'a>) -> bool {
-        self.process_observed(timestamp, record, |_| {})
-    }
-
-    /// Like [`Self::process`], and shows `observe` the labels before each formatter and at the end.
-    #[inline]
-    pub fn process_observed<'a>(
-        &'a self,
-        timestamp: i64,
-        record: &mut ProcessedRecord<'a>,
-        mut observe: impl FnMut(&RecordLabels<'_>),
-    ) -> bool {
-        let passes = self.stored_filters.iter().all(|condition| condition.matches(&mut record.fields))
-            && self.steps.iter().all(|step| {
-                if matches!(step, CompiledStage::LineFormat(_) | CompiledStage::LabelFormat(_)) {
-                    observe(&record.fields);
-                }
-                step.run(timestamp, record, &self.named)
-            });
-        observe(&record.fields);
-        passes
+        self.stored_filters.iter().all(|condition| condition.matches(&mut record.fields))
+            && self.steps.iter().all(|step| step.run(timestamp, record, &self.named))
     }
 
     /// Returns the names that the label filters read, and how many of them come before the first parser or formatter.
@@ -335,7 +317,7 @@ pub fn formatted_names(stage: &PipelineStage) -> Vec<String> {
 }
 
 /// Returns true if the stage may rewrite the line.
-fn writes_line(stage: &PipelineStage) -> bool {
+pub fn writes_line(stage: &PipelineStage) -> bool {
     match stage {
         PipelineStage::LineFormat(_) | PipelineStage::Decolorize | PipelineStage::Unpack => true,
         PipelineStage::Filter(_)

@@ -1,0 +1,283 @@
+//! Runs the stages of a query one at a time on a record, and keeps track of what they do to its line and its secrets.
+
+use std::borrow::Cow;
+
+use millpond_base::label::Spelling;
+use millpond_base::record::SharedText;
+use millpond_decode::normalize::TextPairs;
+use millpond_query::QueryError;
+use millpond_query::ast::{DropKeepSelector, PipelineStage};
+use millpond_query::pipeline::{
+    LabelOrigin, LogPipeline, PipelineErrorKind, PipelineInput, ProcessedRecord, formatted_names,
+};
+
+use super::query::compile;
+use super::split::{MESSAGE_KEYS, WRAPPER_KEY, document, has_members, is_added, is_document, may_name_message};
+use crate::record::{JsonOutcome, MessagePlace, ParseState, PipelineRecord};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StepKind {
+    Filter,
+    /// A `| json` that only filters and `decolorize` precede.
+    LeadingJson,
+    Parser,
+    /// A `line_format` without `__line__`.
+    NewLine,
+    /// `decolorize`, or a `line_format` with `__line__`.
+    LineEdit,
+    LabelFormat,
+    Drop,
+    Keep,
+}
+
+/// One stage of a query.
+pub(super) struct Step {
+    pub(super) kind: StepKind,
+    pipeline: LogPipeline,
+    /// The labels that it reads, or the keys that it extracts.
+    pub(super) names: Vec<String>,
+    /// The labels that `label_format` sets, or that a parser gives to those keys.
+    targets: Vec<String>,
+}
+
+impl Step {
+    pub(super) fn new(stage: &PipelineStage, is_leading: bool) -> Result<Self, QueryError> {
+        let pipeline = compile(std::slice::from_ref(stage))?;
+        let (mut names, mut targets) = (formatted_names(stage), Vec::new());
+        names.append(&mut pipeline.filtered_names().0);
+        if let PipelineStage::Json(keys) | PipelineStage::Logfmt { fields: keys, .. } = stage {
+            (names, targets) = keys.iter().map(|key| (key.expression.clone(), key.label.clone())).unzip();
+        }
+        if let PipelineStage::LabelFormat(formats) = stage {
+            targets.extend(formats.iter().map(|format| format.label.clone()));
+        }
+        if let PipelineStage::Drop(choices) | PipelineStage::Keep(choices) = stage {
+            names.extend(choices.iter().map(|choice| match choice {
+                DropKeepSelector::Name(name) => name.clone(),
+                DropKeepSelector::Where(matcher) => matcher.name.clone(),
+            }));
+        }
+        let kind = match stage {
+            PipelineStage::Filter(_) | PipelineStage::Labels(_) | PipelineStage::Search(_) | PipelineStage::Unicode => {
+                StepKind::Filter
+            }
+            PipelineStage::Json(_) if is_leading => StepKind::LeadingJson,
+            PipelineStage::Json(_)
+            | PipelineStage::Logfmt { .. }
+            | PipelineStage::Pattern(_)
+            | PipelineStage::Regexp(_)
+            | PipelineStage::Unpack
+            | PipelineStage::Extract => StepKind::Parser,
+            PipelineStage::LineFormat(text) if !text.contains("__line__") => StepKind::NewLine,
+            PipelineStage::LineFormat(_) | PipelineStage::Decolorize => StepKind::LineEdit,
+            PipelineStage::LabelFormat(_) => StepKind::LabelFormat,
+            PipelineStage::Drop(_) => StepKind::Drop,
+            PipelineStage::Keep(_) => StepKind::Keep,
+        };
+        Ok(Self { kind, pipeline, names, targets })
+    }
+
+    pub(super) fn is_parser(&self) -> bool {
+        matches!(self.kind, StepKind::LeadingJson | StepKind::Parser)
+    }
+
+    fn is_formatter(&self) -> bool {
+        matches!(self.kind, StepKind::NewLine | StepKind::LineEdit | StepKind::LabelFormat)
+    }
+}
+
+/// A record on its way through the steps of one query.
+pub(super) struct QueryRun<'a> {
+    record: &'a PipelineRecord,
+    input: PipelineInput<'a>,
+    pub(super) output: ProcessedRecord<'a>,
+    pub(super) state: ParseState,
+    /// The values that the steps have copied, under the names by which they read them.
+    pub(super) copied: TextPairs,
+    /// Set if `| json` has taken the fields for the members.
+    pub(super) is_split: bool,
+    /// Set if a template would have replaced the line with text that has nothing of it.
+    pub(super) loses_line: bool,
+    /// Set if the line is no longer the member that it was.
+    pub(super) has_new_line: bool,
+    message: Option<Cow<'a, str>>,
+    /// The label that holds `message`: the first that a step has asked for.
+    alias: Option<&'a str>,
+}
+
+impl<'a> QueryRun<'a> {
+    /// `input` must lack the field of the message.
+    pub(super) fn new(record: &'a PipelineRecord, input: PipelineInput<'a>) -> Self {
+        let message = match &record.parsed.message {
+            MessagePlace::Nowhere => None,
+            MessagePlace::Line => Some(input.line),
+            MessagePlace::Field(name) => {
+                record.field_index(name.as_str()).map(|at| record.record.metadata[at].1.as_str())
+            }
+        };
+        Self {
+            record,
+            input,
+            output: ProcessedRecord::new(&input, Spelling::Unicode),
+            state: record.parsed.clone(),
+            copied: Vec::new(),
+            is_split: false,
+            loses_line: false,
+            has_new_line: false,
+            message: message.map(Cow::Borrowed),
+            alias: None,
+        }
+    }
+
+    /// Returns false if a filter drops the record.
+    pub(super) fn step(&mut self, step: &'a Step) -> bool {
+        if step.is_parser() {
+            self.parse(step);
+            return true;
+        }
+        self.name_message(step);
+        if step.is_formatter() {
+            step.names.iter().for_each(|name| self.note_copy(name, name));
+        }
+        if step.kind == StepKind::NewLine {
+            self.loses_line |= self.lacks_values(step);
+            (self.state.has_matched, self.has_new_line) = (None, true);
+        }
+        let edits_message = step.kind == StepKind::LineEdit && self.message.as_ref() == Some(&self.output.line);
+        let passes = step.pipeline.leading_line_filters().matches(self.output.line.as_bytes())
+            && step.pipeline.process(self.input.timestamp, &mut self.output);
+        if edits_message {
+            self.set_message(self.output.line.clone());
+        }
+        if step.kind == StepKind::Keep && self.alias.is_none() {
+            self.message = None;
+        }
+        passes
+    }
+
+    fn set_message(&mut self, message: Cow<'a, str>) {
+        self.alias.into_iter().for_each(|alias| self.output.fields.set(alias, message.clone(), LabelOrigin::Parsed));
+        self.message = Some(message);
+    }
+
+    fn value(&self, name: &str) -> Option<&str> {
+        self.output.fields.get(name).filter(|value| !value.is_empty())
+    }
+
+    fn may_be_message(&self, name: &str) -> bool {
+        may_name_message(name, self.record.message_key.as_ref().map(SharedText::as_str)) && self.value(name).is_none()
+    }
+
+    fn note_copy(&mut self, source: &str, label: &str) {
+        self.copied.extend(self.value(label).map(|value| (source.into(), value.into())));
+    }
+
+    fn parse(&mut self, step: &'a Step) {
+        let extracted = |output: &ProcessedRecord<'_>| {
+            output
+                .fields
+                .with_origin(LabelOrigin::Parsed)
+                .filter(|(name, value)| !value.is_empty() && !name.starts_with("__"))
+                .count()
+        };
+        let may_be_split = step.kind == StepKind::LeadingJson && self.record.may_be_split;
+        let is_split =
+            may_be_split && (!is_document(&self.output.line) || step.names.iter().any(|key| key == WRAPPER_KEY));
+        let is_with_members = may_be_split && has_members(&self.input);
+        if is_with_members {
+            self.state.json = JsonOutcome::Split;
+        } else if is_split || self.state.json == JsonOutcome::Failed {
+            self.state.json = if is_split { JsonOutcome::Failed } else { JsonOutcome::Complete };
+        }
+        if may_be_split && step.names.is_empty() && self.message.is_none() {
+            self.message = Some(self.output.line.clone());
+        }
+        let has_matched = if is_split {
+            self.is_split = true;
+            self.extract_from_fields(step);
+            // With named keys, the message is in no field.
+            is_with_members && step.names.is_empty()
+        } else {
+            let before = extracted(&self.output);
+            step.pipeline.process(self.input.timestamp, &mut self.output);
+            extracted(&self.output) > before
+        };
+        self.state.has_matched = Some(has_matched || self.state.has_matched == Some(true));
+        for (key, label) in step.names.iter().zip(&step.targets).filter(|(key, label)| key != label) {
+            self.note_copy(key, label);
+        }
+    }
+
+    fn extract_from_fields(&mut self, step: &Step) {
+        if step.names.is_empty() {
+            return;
+        }
+        let keys = step.names.iter().map(String::as_str).filter(|key| self.may_be_message(key));
+        let line = document(&PipelineInput { line: &self.output.line, ..self.input }, keys).to_string();
+        let found = step.pipeline.run(&PipelineInput { line: &line, ..self.input });
+        for (name, value) in found.iter().flat_map(|found| found.fields.with_origin(LabelOrigin::Parsed)) {
+            self.output.fields.set(name.to_owned(), value.to_owned(), LabelOrigin::Parsed);
+        }
+    }
+
+    /// Makes the message a label if the step asks for one by a name that it may have had.
+    fn name_message(&mut self, step: &'a Step) {
+        let Some(message) = self.message.as_ref().filter(|_| self.alias.is_none()) else { return };
+        // A line that is JSON is more often a whole document than a member of one.
+        let is_member = !is_document(message) || step.is_formatter() && self.state.json == JsonOutcome::Split;
+        let mut names = step.names.iter().chain(&step.targets).map(String::as_str);
+        self.alias = names.find(|name| (is_member || *name == WRAPPER_KEY) && self.may_be_message(name));
+        if self.alias.is_some() {
+            self.set_message(message.clone());
+        }
+    }
+
+    fn lacks_values(&self, template: &Step) -> bool {
+        let names = || template.names.iter().map(String::as_str);
+        if names().any(|name| {
+            self.value(name).is_some() && (Some(name) == self.alias || self.is_split && MESSAGE_KEYS.contains(&name))
+        }) {
+            return false;
+        }
+        let sent_labels = self.record.earlier.first().map_or(&self.record.labels, |(labels, _)| labels);
+        let is_from_line =
+            |name: &str| self.value(name).is_some() && sent_labels.get(name).is_none() && !is_added(name);
+        let is_incomplete = names().any(|name| self.value(name).is_none());
+        let is_unmatched = self.state.has_matched == Some(false);
+        is_incomplete && (is_unmatched || !names().any(is_from_line))
+            || is_unmatched && self.is_split && self.state.json == JsonOutcome::Failed
+    }
+
+    /// Decides which line is stored, and where the message is then.
+    pub(super) fn finish(&mut self) {
+        let error = self.output.fields.error();
+        if error == Some(PipelineErrorKind::Json.as_str()) {
+            self.state.json = JsonOutcome::Failed;
+        }
+        // After an error, a template has written a line without the values that it expected, and the text would be lost.
+        if error.is_some() || self.loses_line {
+            if self.message.as_ref() == Some(&self.output.line) && !self.has_new_line {
+                self.set_message(Cow::Borrowed(self.input.line));
+            }
+            (self.output.line, self.has_new_line) = (Cow::Borrowed(self.input.line), false);
+        }
+        let message = match self.alias {
+            Some(alias) => self.output.fields.remove(alias).map(|(value, _)| value),
+            None => self.message.take(),
+        };
+        let earlier = if let MessagePlace::Field(name) = &self.record.parsed.message { Some(name) } else { None };
+        let is_member =
+            |message: &str| self.alias.is_some() || self.state.json == JsonOutcome::Split && !is_document(message);
+        let names =
+            earlier.or(self.record.message_key.as_ref()).map(SharedText::as_str).into_iter().chain(MESSAGE_KEYS);
+        let name = self.alias.into_iter().chain(names).find(|name| self.output.fields.get(name).is_none());
+        self.state.message = match (message, name) {
+            (Some(message), _) if message == self.output.line => MessagePlace::Line,
+            (Some(message), Some(name)) if earlier.is_some() || is_member(&message) => {
+                self.output.fields.set(name, message, LabelOrigin::Parsed);
+                MessagePlace::Field(name.into())
+            }
+            _ => MessagePlace::Nowhere,
+        };
+    }
+}
