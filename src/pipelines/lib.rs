@@ -177,7 +177,11 @@ impl Pipeline {
         for StreamRecords { labels, records } in streams {
             for sent in records {
                 counts.processed += 1;
-                let mut record = PipelineRecord { may_be_split, ..PipelineRecord::new(labels, sent) };
+                let mut record = if may_be_split {
+                    PipelineRecord::maybe_split(labels, sent)
+                } else {
+                    PipelineRecord::new(labels, sent)
+                };
                 let mut failure = None;
                 let is_dropped = self.stages.iter().zip(&mut contexts).zip(1..).any(|((stage, context), number)| {
                     let verdict = stage.apply(&mut record, context);

@@ -18,6 +18,8 @@ pub(crate) struct PipelineRecord {
     /// Set by a stage that could not do its work, to the reason. The record is still stored.
     pub(crate) failure: Option<&'static str>,
     pub(crate) may_be_split: bool,
+    /// Whether `send` or the agent took fields from the line of an access log.
+    is_access: bool,
     pub(crate) parsed: ParseState,
     /// The member of a split document that the line is, if the record names it.
     pub(crate) message_key: Option<SharedText>,
@@ -31,6 +33,10 @@ pub(crate) struct PipelineRecord {
 pub(crate) struct ParseState {
     pub(crate) json: JsonOutcome,
     pub(crate) message: MessagePlace,
+    /// The names under which a stage has dropped the message. It may have had another, so later stages can still read it.
+    pub(crate) dropped_names: Vec<SharedText>,
+    /// Set by such a drop, until a formatter reads the message. It is then not stored in a field.
+    pub(crate) is_message_dropped: bool,
     /// Whether parsers have run on the current line, and then whether one has extracted something.
     pub(crate) has_matched: Option<bool>,
 }
@@ -70,6 +76,7 @@ impl PipelineRecord {
             copied: Vec::new(),
             failure: None,
             may_be_split: false,
+            is_access: false,
             parsed: ParseState::default(),
             message_key: (record.metadata.iter().find(|(name, _)| name.as_bytes() == MESSAGE_FIELD.as_bytes()))
                 .map(|(_, key)| key.clone()),
@@ -89,10 +96,18 @@ impl PipelineRecord {
         self.field_index(name).map(|at| self.record.metadata[at].1.as_str()).or_else(|| self.labels.get(name))
     }
 
-    /// Returns the fields that `send` or the agent took from the line of an access log.
+    /// Like [`Self::new`], for a sender that may have split the record.
+    pub(crate) fn maybe_split(labels: &Labels, record: &Record) -> Self {
+        let derived = access_fields(&record.line);
+        let is_access = !derived.is_empty() && derived.iter().all(|field| record.metadata.contains(field));
+        Self { may_be_split: true, is_access, ..Self::new(labels, record) }
+    }
+
+    /// Returns the fields from the line of an access log that no stage has changed or removed.
     pub(crate) fn derived_fields(&self) -> TextPairs {
-        let derived = if self.may_be_split { access_fields(&self.record.line) } else { Vec::new() };
-        if derived.iter().all(|field| self.record.metadata.contains(field)) { derived } else { Vec::new() }
+        let mut derived = if self.is_access { access_fields(&self.record.line) } else { Vec::new() };
+        derived.retain(|field| self.record.metadata.contains(field));
+        derived
     }
 
     /// Replaces the labels. Every stream has a service, so that one stays unless it is replaced.

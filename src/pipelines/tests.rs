@@ -515,6 +515,10 @@ fn json_gives_the_same_result_for_a_raw_and_a_split_record() {
     assert_eq!(only_line(&run_split(other_key, "paid", &fields)), Some("paid"));
     let hide = r#"{kind='logql', query='| json | __error__="" | line_format "is {{.status}}" | drop msg'}"#;
     assert!(shown(&run_split(hide, "{user} paid", &fields[..1]))[0].ends_with("is 200 | status=200"));
+    assert_eq!(
+        only_line(&run_split("{kind='logql', query='| json | msg!=``'}", r#"{"a":1}"#, &[])),
+        Some(r#"{"a":1}"#)
+    );
     let plain = r#"{kind='redact', match='| json | __error__!=""', patterns=['1'], with='#'}"#;
     assert_eq!(only_line(&run_split(plain, "pin 1", &[("pid", "7")])), Some("pin #"));
 }
@@ -642,6 +646,8 @@ fn later_stages_treat_a_raw_and_a_split_record_alike_after_json() {
         (format!("{}, {message}", logql("| _timestamp=`1`")), Some("paid 7")),
         (format!("{}, {}", logql("| line_format `{{.msg}}!`"), logql("| msg=`paid 7`")), Some("paid 7!")),
         (logql("| msg=`other`"), None),
+        (logql("| drop log | line_format `{{.region}} {{.msg}}`"), Some("eu paid 7")),
+        (format!("{}, {}, {message}", logql("| drop log"), logql("| message=`x` or msg=~`paid.*`")), Some("paid 7")),
         (logql(r"| regexp `(?P<n>7)` | line_format `{{.msg}} ({{.n}})`"), Some("paid 7 (7)")),
         (format!("{}, {}", logql("| decolorize"), logql("| line_format `{{.region}} {{.msg}}`")), Some("eu paid 7")),
         (format!("{}, {message}", logql("| line_format `{{.region}}`")), Some("paid 7")),
@@ -659,6 +665,8 @@ fn later_stages_treat_a_raw_and_a_split_record_alike_after_json() {
 fn a_wrapped_line_is_unwrapped_from_a_raw_and_a_split_record() {
     for (inner, query, expected) in [
         (r#"{"msg":"down"}"#, "| json | line_format `{{.log}}` | json | __error__=`` | line_format `{{.msg}}`", "down"),
+        (r#"{"b":1.50,"a":1}"#, "| json log | line_format `{{.log}}`", r#"{"b":1.50,"a":1}"#),
+        (r#"{"msg":"cu"#, "| json | __error__=`` | line_format `{{.log}}!`", r#"{"msg":"cu!"#),
         (r#"{"msg":"down"}"#, "| json log | line_format `{{.log}}` |= `down`", r#"{"msg":"down"}"#),
         (
             "msg=down",
@@ -678,6 +686,9 @@ fn a_template_masks_a_split_record_and_leaves_no_copy_of_what_was_dropped() {
         (&["| json | line_format `{{ __line__ | replace \"7\" \"#\" }}`"][..], "pin # | user=ann"),
         (&["| json | line_format `{{ .msg | replace \"7\" \"#\" }}{{.err}}`", "| drop msg"], "pin # | user=ann"),
         (&["| json | label_format msg=`pin #`", "| line_format `{{.msg}}`"], "pin # | user=ann"),
+        (&["| json | message!=`x` | line_format `{{ trunc 3 .msg }}` | drop msg"], "pin | user=ann"),
+        (&["| line_format `{{ trunc 3 __line__ }}` | json | line_format `{{.a}}`"], "pin | user=ann"),
+        (&["| line_format `user=ann`", "| logfmt | drop user | line_format `{{ trunc 4 __line__ }}`"], "} user |"),
         (&["| json", "| line_format `{{.user}}{{.err}}`"], "ann | user=ann message=pin 7"),
         (&["| json", "| line_format `{{.user}}`", "| keep user"], "ann | user=ann"),
     ] {
@@ -774,6 +785,10 @@ fn the_fields_of_an_access_log_shadow_no_parser_and_follow_a_new_line() {
     assert_eq!(
         fields("| line_format `{{ __line__ | replace \"3.4\" \"0.0\" }}`"),
         "client=1.2.0.0 method=GET path=/a status=200"
+    );
+    assert_eq!(
+        fields("| drop path'}, {kind='logql', query='| line_format `{{ __line__ | replace \"3.4\" \"0.0\" }}`"),
+        "client=1.2.0.0 method=GET status=200"
     );
     assert_eq!(fields("| status=200 | drop client"), "method=GET path=/a status=200");
 }

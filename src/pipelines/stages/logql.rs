@@ -73,6 +73,7 @@ impl Stage for LogQlStage {
             let mut again = access_fields(&record.record.line);
             again
                 .retain(|(name, _)| (self.0.has_parser || is_rewritten) && record.field_index(name.as_str()).is_none());
+            again.retain(|(name, _)| derived.iter().any(|(own, _)| own == name));
             record.record.metadata.append(&mut again);
         }
         if let Some(labels) = labels {
@@ -116,7 +117,10 @@ fn fields(
     let mut fields = Vec::with_capacity(output.iter().len());
     fields.extend(input.record.metadata.iter().filter(remains).cloned());
     let is_new = |(name, value): &(&str, &str)| {
-        let is_repeated = name.strip_suffix("_extracted").is_some_and(|own| output.get(own) == Some(value));
+        // A stage may have dropped or masked the field that it repeats.
+        let is_repeated = name
+            .strip_suffix("_extracted")
+            .is_some_and(|own| [output.get(own), input.value(own)].contains(&Some(value)));
         !value.is_empty()
             && !is_repeated
             && !matches!(*name, ERROR | ERROR_DETAILS)

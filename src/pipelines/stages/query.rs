@@ -10,7 +10,7 @@ use millpond_query::parser::parse;
 use millpond_query::pipeline::{ERROR, LogPipeline, PipelineErrorKind, PipelineInput, writes_line};
 use millpond_query::search::needs_unicode;
 
-use super::split::{is_document, role_of_label};
+use super::split::{WRAPPER_KEY, is_document, role_of_label};
 use super::steps::{QueryRun, Step, StepKind};
 use crate::record::{JsonOutcome, MessagePlace, PipelineRecord};
 
@@ -90,6 +90,9 @@ impl RecordQuery {
                 steps.push(Step::new(&stage, at == first).map_err(reason)?);
             }
         }
+        let readers = steps.iter().filter(|step| step.is_parser() || step.is_formatter());
+        let unwraps = readers.flat_map(|step| &step.names).any(|name| name == WRAPPER_KEY);
+        steps.iter_mut().for_each(|step| step.unwraps = unwraps);
         let handles_errors = filtered_names(&steps).any(|name| name == ERROR);
         Ok(Self {
             selector,
@@ -150,9 +153,6 @@ impl RecordQuery {
     fn is_in_doubt(&self, record: &PipelineRecord, run: &QueryRun<'_>, failed: Option<usize>) -> bool {
         let (fields, json) = (&run.output.fields, run.state.json);
         let error = fields.error().filter(|_| !self.handles_errors);
-        if error.is_none() && json == JsonOutcome::Complete {
-            return false;
-        }
         // A filter before the first parser reads what the record came with, and one after the failed step does not matter.
         let is_complete = record.parsed.json == JsonOutcome::Complete;
         let start = self.steps.iter().take_while(|step| is_complete && step.kind == StepKind::Filter).count();
@@ -167,8 +167,11 @@ impl RecordQuery {
         }
         // Splitting has moved these members, and the record does not say which it had.
         missing.any(|name| {
-            matches!(role_of_label(name), MemberRole::Time(_))
-                || name.strip_prefix("labels_").is_some_and(|label| record.labels.get(label).is_some())
+            let is_moved = || {
+                matches!(role_of_label(name), MemberRole::Time(_))
+                    || name.strip_prefix("labels_").is_some_and(|label| record.labels.get(label).is_some())
+            };
+            json == JsonOutcome::Split && is_moved() || run.may_be_document(name)
         })
     }
 }

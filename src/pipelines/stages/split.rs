@@ -49,8 +49,7 @@ pub(super) fn has_members(input: &PipelineInput<'_>) -> bool {
 /// Rebuilds the document. A name with dots may have been one key or several, so it becomes both.
 pub(super) fn document<'a>(input: &PipelineInput<'a>, message_keys: impl Iterator<Item = &'a str>) -> Value {
     let mut document = Map::new();
-    let messages = message_keys.map(|key| (key, input.line));
-    for (name, text) in input.metadata.iter().copied().chain(input.labels.iter()).chain(messages) {
+    for (name, text) in input.metadata.iter().copied().chain(input.labels.iter()) {
         let name = sent_name(name);
         let value: Value = text
             .starts_with(['[', '{'])
@@ -66,5 +65,6 @@ pub(super) fn document<'a>(input: &PipelineInput<'a>, message_keys: impl Iterato
         }
         document.entry(name).or_insert(value);
     }
+    message_keys.for_each(|key| drop(document.insert(key.to_owned(), input.line.into())));
     document.into()
 }

@@ -38,6 +38,8 @@ pub(super) struct Step {
     pub(super) names: Vec<String>,
     /// The labels that `label_format` sets, or that a parser gives to those keys.
     targets: Vec<String>,
+    /// Whether the query extracts or formats the member [`WRAPPER_KEY`].
+    pub(super) unwraps: bool,
 }
 
 impl Step {
@@ -74,14 +76,14 @@ impl Step {
             PipelineStage::Drop(_) => StepKind::Drop,
             PipelineStage::Keep(_) => StepKind::Keep,
         };
-        Ok(Self { kind, pipeline, names, targets })
+        Ok(Self { kind, pipeline, names, targets, unwraps: false })
     }
 
     pub(super) fn is_parser(&self) -> bool {
         matches!(self.kind, StepKind::LeadingJson | StepKind::Parser)
     }
 
-    fn is_formatter(&self) -> bool {
+    pub(super) fn is_formatter(&self) -> bool {
         matches!(self.kind, StepKind::NewLine | StepKind::LineEdit | StepKind::LabelFormat)
     }
 }
@@ -96,13 +98,13 @@ pub(super) struct QueryRun<'a> {
     pub(super) copied: TextPairs,
     /// Set if `| json` has taken the fields for the members.
     pub(super) is_split: bool,
-    /// Set if a template would have replaced the line with text that has nothing of it.
+    /// Set if a template was skipped, because it lacked the values of the line.
     pub(super) loses_line: bool,
     /// Set if the line is no longer the member that it was.
     pub(super) has_new_line: bool,
     message: Option<Cow<'a, str>>,
-    /// The label that holds `message`: the first that a step has asked for.
-    alias: Option<&'a str>,
+    /// The labels that hold `message`, because a step has asked for them.
+    aliases: Vec<&'a str>,
 }
 
 impl<'a> QueryRun<'a> {
@@ -125,7 +127,7 @@ impl<'a> QueryRun<'a> {
             loses_line: false,
             has_new_line: false,
             message: message.map(Cow::Borrowed),
-            alias: None,
+            aliases: Vec::new(),
         }
     }
 
@@ -140,7 +142,11 @@ impl<'a> QueryRun<'a> {
             step.names.iter().for_each(|name| self.note_copy(name, name));
         }
         if step.kind == StepKind::NewLine {
-            self.loses_line |= self.lacks_values(step);
+            // The template would write a line without the values that it expects, and the text would be lost.
+            if self.output.fields.error().is_some() || self.lacks_values(step) {
+                self.loses_line = true;
+                return true;
+            }
             (self.state.has_matched, self.has_new_line) = (None, true);
         }
         let edits_message = step.kind == StepKind::LineEdit && self.message.as_ref() == Some(&self.output.line);
@@ -149,15 +155,34 @@ impl<'a> QueryRun<'a> {
         if edits_message {
             self.set_message(self.output.line.clone());
         }
-        if step.kind == StepKind::Keep && self.alias.is_none() {
-            self.message = None;
-        }
+        self.follow_aliases(step);
         passes
     }
 
+    /// Applies to the message what a step has done to one of its labels.
+    fn follow_aliases(&mut self, step: &Step) {
+        let fields = &self.output.fields;
+        for alias in self.aliases.extract_if(.., |alias| fields.get(alias).is_none()) {
+            self.state.dropped_names.push(alias.into());
+            self.state.is_message_dropped = true;
+        }
+        let mut values = self.aliases.iter().filter_map(|alias| fields.get(alias));
+        if let Some(changed) = values.find(|value| Some(*value) != self.message.as_deref()) {
+            self.set_message(changed.to_owned().into());
+        }
+        if step.kind == StepKind::Keep && self.aliases.is_empty() {
+            self.message = None;
+        }
+    }
+
     fn set_message(&mut self, message: Cow<'a, str>) {
-        self.alias.into_iter().for_each(|alias| self.output.fields.set(alias, message.clone(), LabelOrigin::Parsed));
+        self.aliases.iter().for_each(|alias| self.output.fields.set(*alias, message.clone(), LabelOrigin::Parsed));
         self.message = Some(message);
+    }
+
+    /// Returns true if `name` may be the member that the line was, although the line has been parsed as a document.
+    pub(super) fn may_be_document(&self, name: &str) -> bool {
+        self.may_be_message(name) && self.message.as_ref().is_some_and(|message| is_document(message))
     }
 
     fn value(&self, name: &str) -> Option<&str> {
@@ -181,9 +206,9 @@ impl<'a> QueryRun<'a> {
                 .count()
         };
         let may_be_split = step.kind == StepKind::LeadingJson && self.record.may_be_split;
-        let is_split =
-            may_be_split && (!is_document(&self.output.line) || step.names.iter().any(|key| key == WRAPPER_KEY));
-        let is_with_members = may_be_split && has_members(&self.input);
+        let is_wrapped = step.unwraps && self.value("stream").is_some();
+        let is_split = may_be_split && (is_wrapped || !is_document(&self.output.line));
+        let is_with_members = may_be_split && (is_wrapped || has_members(&self.input));
         if is_with_members {
             self.state.json = JsonOutcome::Split;
         } else if is_split || self.state.json == JsonOutcome::Failed {
@@ -222,21 +247,30 @@ impl<'a> QueryRun<'a> {
 
     /// Makes the message a label if the step asks for one by a name that it may have had.
     fn name_message(&mut self, step: &'a Step) {
-        let Some(message) = self.message.as_ref().filter(|_| self.alias.is_none()) else { return };
+        let Some(message) = self.message.clone() else { return };
         // A line that is JSON is more often a whole document than a member of one.
-        let is_member = !is_document(message) || step.is_formatter() && self.state.json == JsonOutcome::Split;
-        let mut names = step.names.iter().chain(&step.targets).map(String::as_str);
-        self.alias = names.find(|name| (is_member || *name == WRAPPER_KEY) && self.may_be_message(name));
-        if self.alias.is_some() {
-            self.set_message(message.clone());
+        let is_member = !is_document(&message) || step.is_formatter() && self.state.json == JsonOutcome::Split;
+        for name in step.names.iter().chain(&step.targets).map(String::as_str) {
+            let is_free =
+                self.may_be_message(name) && self.state.dropped_names.iter().all(|dropped| dropped.as_str() != name);
+            // A template may name several for different senders, and must not get the message twice.
+            if is_free && (is_member || name == WRAPPER_KEY) && !(step.is_formatter() && self.names_alias(step)) {
+                self.output.fields.set(name, message.clone(), LabelOrigin::Parsed);
+                self.aliases.push(name);
+            }
         }
+        self.state.is_message_dropped &= !(step.is_formatter() && self.names_alias(step));
+    }
+
+    fn names_alias(&self, step: &Step) -> bool {
+        step.names.iter().any(|name| self.aliases.contains(&name.as_str()))
     }
 
     fn lacks_values(&self, template: &Step) -> bool {
         let names = || template.names.iter().map(String::as_str);
-        if names().any(|name| {
-            self.value(name).is_some() && (Some(name) == self.alias || self.is_split && MESSAGE_KEYS.contains(&name))
-        }) {
+        if self.names_alias(template)
+            || self.is_split && names().any(|name| MESSAGE_KEYS.contains(&name) && self.value(name).is_some())
+        {
             return false;
         }
         let sent_labels = self.record.earlier.first().map_or(&self.record.labels, |(labels, _)| labels);
@@ -248,32 +282,23 @@ impl<'a> QueryRun<'a> {
             || is_unmatched && self.is_split && self.state.json == JsonOutcome::Failed
     }
 
-    /// Decides which line is stored, and where the message is then.
+    /// Decides where the message is for the next stage.
     pub(super) fn finish(&mut self) {
-        let error = self.output.fields.error();
-        if error == Some(PipelineErrorKind::Json.as_str()) {
+        if self.output.fields.error() == Some(PipelineErrorKind::Json.as_str()) {
             self.state.json = JsonOutcome::Failed;
         }
-        // After an error, a template has written a line without the values that it expected, and the text would be lost.
-        if error.is_some() || self.loses_line {
-            if self.message.as_ref() == Some(&self.output.line) && !self.has_new_line {
-                self.set_message(Cow::Borrowed(self.input.line));
-            }
-            (self.output.line, self.has_new_line) = (Cow::Borrowed(self.input.line), false);
-        }
-        let message = match self.alias {
-            Some(alias) => self.output.fields.remove(alias).map(|(value, _)| value),
-            None => self.message.take(),
-        };
+        self.aliases.iter().for_each(|alias| drop(self.output.fields.remove(alias)));
+        self.state.message = MessagePlace::Nowhere;
+        let Some(message) = self.message.take() else { return };
         let earlier = if let MessagePlace::Field(name) = &self.record.parsed.message { Some(name) } else { None };
-        let is_member =
-            |message: &str| self.alias.is_some() || self.state.json == JsonOutcome::Split && !is_document(message);
-        let names =
-            earlier.or(self.record.message_key.as_ref()).map(SharedText::as_str).into_iter().chain(MESSAGE_KEYS);
-        let name = self.alias.into_iter().chain(names).find(|name| self.output.fields.get(name).is_none());
-        self.state.message = match (message, name) {
-            (Some(message), _) if message == self.output.line => MessagePlace::Line,
-            (Some(message), Some(name)) if earlier.is_some() || is_member(&message) => {
+        let is_member = earlier.is_some()
+            || !self.aliases.is_empty()
+            || self.state.json == JsonOutcome::Split && !is_document(&message);
+        let known = earlier.or(self.record.message_key.as_ref()).map(SharedText::as_str);
+        let mut names = self.aliases.last().copied().into_iter().chain(known).chain(MESSAGE_KEYS);
+        self.state.message = match names.find(|name| self.output.fields.get(name).is_none()) {
+            _ if message == self.output.line => MessagePlace::Line,
+            Some(name) if is_member && !self.state.is_message_dropped => {
                 self.output.fields.set(name, message, LabelOrigin::Parsed);
                 MessagePlace::Field(name.into())
             }
