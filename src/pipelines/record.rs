@@ -18,8 +18,8 @@ pub(crate) struct PipelineRecord {
     /// Set by a stage that could not do its work, to the reason. The record is still stored.
     pub(crate) failure: Option<&'static str>,
     pub(crate) may_be_split: bool,
-    /// Whether `send` or the agent took fields from the line of an access log.
-    is_access: bool,
+    /// The fields that `send` or the agent took from the line of an access log, unless a query has since set or removed them.
+    pub(crate) derived: Vec<SharedText>,
     pub(crate) parsed: ParseState,
     /// The member of a split document that the line is, if the record names it.
     pub(crate) message_key: Option<SharedText>,
@@ -33,7 +33,9 @@ pub(crate) struct PipelineRecord {
 pub(crate) struct ParseState {
     pub(crate) json: JsonOutcome,
     pub(crate) message: MessagePlace,
-    /// The names under which a stage has dropped the message. It may have had another, so later stages can still read it.
+    /// The name under which a template has unwrapped the message. The others then belong to what was inside.
+    pub(crate) wrapper_name: Option<SharedText>,
+    /// The names under which a stage has dropped or replaced the message. It may have had another, so later stages can still read it.
     pub(crate) dropped_names: Vec<SharedText>,
     /// Set by such a drop, until a formatter reads the message. It is then not stored in a field.
     pub(crate) is_message_dropped: bool,
@@ -76,7 +78,7 @@ impl PipelineRecord {
             copied: Vec::new(),
             failure: None,
             may_be_split: false,
-            is_access: false,
+            derived: Vec::new(),
             parsed: ParseState::default(),
             message_key: (record.metadata.iter().find(|(name, _)| name.as_bytes() == MESSAGE_FIELD.as_bytes()))
                 .map(|(_, key)| key.clone()),
@@ -99,15 +101,13 @@ impl PipelineRecord {
     /// Like [`Self::new`], for a sender that may have split the record.
     pub(crate) fn maybe_split(labels: &Labels, record: &Record) -> Self {
         let derived = access_fields(&record.line);
-        let is_access = !derived.is_empty() && derived.iter().all(|field| record.metadata.contains(field));
-        Self { may_be_split: true, is_access, ..Self::new(labels, record) }
+        let is_access = derived.iter().all(|field| record.metadata.contains(field));
+        let derived = derived.into_iter().filter(|_| is_access).map(|(name, _)| name).collect();
+        Self { may_be_split: true, derived, ..Self::new(labels, record) }
     }
 
-    /// Returns the fields from the line of an access log that no stage has changed or removed.
     pub(crate) fn derived_fields(&self) -> TextPairs {
-        let mut derived = if self.is_access { access_fields(&self.record.line) } else { Vec::new() };
-        derived.retain(|field| self.record.metadata.contains(field));
-        derived
+        self.record.metadata.iter().filter(|(name, _)| self.derived.contains(name)).cloned().collect()
     }
 
     /// Replaces the labels. Every stream has a service, so that one stays unless it is replaced.

@@ -519,6 +519,18 @@ fn json_gives_the_same_result_for_a_raw_and_a_split_record() {
         only_line(&run_split("{kind='logql', query='| json | msg!=``'}", r#"{"a":1}"#, &[])),
         Some(r#"{"a":1}"#)
     );
+    let of_beat = run_split(
+        "{kind='logql', query='| json | drop log | line_format `{{.a}}`'}",
+        "late",
+        &[("a", "1"), ("log.offset", "5")],
+    );
+    assert!(shown(&of_beat)[0].ends_with(" message=late"), "{:?}", shown(&of_beat));
+    let of_fluentd = run_split(
+        "{kind='logql', query='| json | line_format `{{ trunc 4 .log }}` | drop log'}",
+        r#"{"a":1}"#,
+        &[("source", "stdout")],
+    );
+    assert!(shown(&of_fluentd)[0].ends_with("| source=stdout"), "{:?}", shown(&of_fluentd));
     let plain = r#"{kind='redact', match='| json | __error__!=""', patterns=['1'], with='#'}"#;
     assert_eq!(only_line(&run_split(plain, "pin 1", &[("pid", "7")])), Some("pin #"));
 }
@@ -665,6 +677,7 @@ fn later_stages_treat_a_raw_and_a_split_record_alike_after_json() {
 fn a_wrapped_line_is_unwrapped_from_a_raw_and_a_split_record() {
     for (inner, query, expected) in [
         (r#"{"msg":"down"}"#, "| json | line_format `{{.log}}` | json | __error__=`` | line_format `{{.msg}}`", "down"),
+        (r#"{"a":1,"b":2}"#, "| json | line_format `{{.log}}` | json | line_format `{{.a}}{{.msg}}`", "1"),
         (r#"{"b":1.50,"a":1}"#, "| json log | line_format `{{.log}}`", r#"{"b":1.50,"a":1}"#),
         (r#"{"msg":"cu"#, "| json | __error__=`` | line_format `{{.log}}!`", r#"{"msg":"cu!"#),
         (r#"{"msg":"down"}"#, "| json log | line_format `{{.log}}` |= `down`", r#"{"msg":"down"}"#),
@@ -685,7 +698,8 @@ fn a_template_masks_a_split_record_and_leaves_no_copy_of_what_was_dropped() {
     for (queries, expected) in [
         (&["| json | line_format `{{ __line__ | replace \"7\" \"#\" }}`"][..], "pin # | user=ann"),
         (&["| json | line_format `{{ .msg | replace \"7\" \"#\" }}{{.err}}`", "| drop msg"], "pin # | user=ann"),
-        (&["| json | label_format msg=`pin #`", "| line_format `{{.msg}}`"], "pin # | user=ann"),
+        (&["| json | label_format msg=`pin #`", "| line_format `{{.msg}}`"], "pin # | user=ann msg=pin #"),
+        (&["| json | label_format log=`a` | line_format `{{.log}} {{.msg}}`"], "a pin 7 | user=ann log=a"),
         (&["| json | message!=`x` | line_format `{{ trunc 3 .msg }}` | drop msg"], "pin | user=ann"),
         (&["| line_format `{{ trunc 3 __line__ }}` | json | line_format `{{.a}}`"], "pin | user=ann"),
         (&["| line_format `user=ann`", "| logfmt | drop user | line_format `{{ trunc 4 __line__ }}`"], "} user |"),
@@ -790,5 +804,7 @@ fn the_fields_of_an_access_log_shadow_no_parser_and_follow_a_new_line() {
         fields("| drop path'}, {kind='logql', query='| line_format `{{ __line__ | replace \"3.4\" \"0.0\" }}`"),
         "client=1.2.0.0 method=GET status=200"
     );
+    assert_eq!(fields("| regexp `(?P<status>200)`'}, {kind='logql', query='| line_format `{{.method}}`"), "status=200");
+    assert_eq!(fields("| regexp `(?P<a>200)` | drop a, client"), "method=GET path=/a status=200");
     assert_eq!(fields("| status=200 | drop client"), "method=GET path=/a status=200");
 }

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use millpond_base::label::{Labels, Spelling};
 use millpond_base::limits::{LABEL_NAME_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX};
 use millpond_base::record::{Record, SharedText};
-use millpond_decode::normalize::{MESSAGE_FIELD, access_fields};
+use millpond_decode::normalize::{MESSAGE_FIELD, TextPairs, access_fields};
 use millpond_query::pipeline::{ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels, visible_name};
 use serde::Deserialize;
 
@@ -66,20 +66,34 @@ impl Stage for LogQlStage {
             if has_left_line && record.message_key.take().is_some() {
                 record.record.metadata.retain(|(name, _)| name.as_bytes() != MESSAGE_FIELD.as_bytes());
             }
-            // They would keep what the new line leaves out.
-            record.record.metadata.retain(|field| self.0.has_parser || !derived.contains(field));
         }
-        if !derived.is_empty() && !self.0.removes_labels {
-            let mut again = access_fields(&record.record.line);
-            again
-                .retain(|(name, _)| (self.0.has_parser || is_rewritten) && record.field_index(name.as_str()).is_none());
-            again.retain(|(name, _)| derived.iter().any(|(own, _)| own == name));
-            record.record.metadata.append(&mut again);
-        }
+        self.restore_derived(record, derived, is_rewritten);
         if let Some(labels) = labels {
             record.relabel(labels.iter());
         }
         Verdict::Keep
+    }
+}
+
+impl LogQlStage {
+    /// Restores the fields of an access log that the query has left alone, and makes them follow a new line.
+    fn restore_derived(&self, record: &mut PipelineRecord, mut derived: TextPairs, is_rewritten: bool) {
+        derived.retain(|field @ (name, _)| {
+            // A query with a parser has not seen them.
+            if self.0.has_parser {
+                record.field_index(name.as_str()).is_none() && !self.0.removes(name.as_str())
+            } else {
+                record.record.metadata.contains(field)
+            }
+        });
+        record.derived = derived.iter().map(|(name, _)| name.clone()).collect();
+        record.record.metadata.retain(|field| !derived.contains(field));
+        if is_rewritten && !derived.is_empty() {
+            derived = access_fields(&record.record.line);
+            derived.retain(|(name, _)| record.derived.contains(name));
+            record.derived.retain(|name| derived.iter().any(|(own, _)| own == name));
+        }
+        record.record.metadata.append(&mut derived);
     }
 }
 

@@ -25,8 +25,6 @@ pub(super) struct RecordQuery {
     handles_errors: bool,
     /// Whether a stage may extract labels, which the fields of an access log would shadow.
     pub(super) has_parser: bool,
-    /// Whether a stage is `drop` or `keep`.
-    pub(super) removes_labels: bool,
 }
 
 /// Compiles stages so that the names of the fields that they extract keep their spelling. A stored pipeline drops and redacts records, so
@@ -99,9 +97,14 @@ impl RecordQuery {
             leading: compile(&leading).map_err(reason)?,
             handles_errors,
             has_parser: steps.iter().any(Step::is_parser),
-            removes_labels: steps.iter().any(|step| matches!(step.kind, StepKind::Drop | StepKind::Keep)),
             steps,
         })
+    }
+
+    /// Returns true if a `drop` names the label, or a `keep` does not.
+    pub(super) fn removes(&self, label: &str) -> bool {
+        let mut steps = self.steps.iter().filter(|step| matches!(step.kind, StepKind::Drop | StepKind::Keep));
+        steps.any(|step| step.names.iter().any(|name| name == label) == (step.kind == StepKind::Drop))
     }
 
     pub(super) fn has_selector(&self) -> bool {

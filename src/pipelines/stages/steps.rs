@@ -148,6 +148,13 @@ impl<'a> QueryRun<'a> {
                 return true;
             }
             (self.state.has_matched, self.has_new_line) = (None, true);
+            let is_wrapper = |name: &&String| {
+                self.aliases.contains(&name.as_str())
+                    && (*name == WRAPPER_KEY || self.message.as_deref().is_some_and(is_document))
+            };
+            if let Some(name) = step.names.iter().find(is_wrapper) {
+                self.state.wrapper_name = Some(name.as_str().into());
+            }
         }
         let edits_message = step.kind == StepKind::LineEdit && self.message.as_ref() == Some(&self.output.line);
         let passes = step.pipeline.leading_line_filters().matches(self.output.line.as_bytes())
@@ -190,7 +197,11 @@ impl<'a> QueryRun<'a> {
     }
 
     fn may_be_message(&self, name: &str) -> bool {
-        may_name_message(name, self.record.message_key.as_ref().map(SharedText::as_str)) && self.value(name).is_none()
+        let is_inside = |field: &str| field.strip_prefix(name).is_some_and(|rest| rest.starts_with('.'));
+        may_name_message(name, self.record.message_key.as_ref().map(SharedText::as_str))
+            && self.state.wrapper_name.as_ref().is_none_or(|wrapper| wrapper.as_str() == name)
+            && self.value(name).is_none()
+            && !self.input.metadata.iter().any(|(field, _)| is_inside(field))
     }
 
     fn note_copy(&mut self, source: &str, label: &str) {
@@ -206,7 +217,8 @@ impl<'a> QueryRun<'a> {
                 .count()
         };
         let may_be_split = step.kind == StepKind::LeadingJson && self.record.may_be_split;
-        let is_wrapped = step.unwraps && self.value("stream").is_some();
+        let is_wrapped = step.unwraps
+            && ["stream", "source"].iter().any(|name| matches!(self.value(name), Some("stdout" | "stderr")));
         let is_split = may_be_split && (is_wrapped || !is_document(&self.output.line));
         let is_with_members = may_be_split && (is_wrapped || has_members(&self.input));
         if is_with_members {
@@ -250,7 +262,7 @@ impl<'a> QueryRun<'a> {
         let Some(message) = self.message.clone() else { return };
         // A line that is JSON is more often a whole document than a member of one.
         let is_member = !is_document(&message) || step.is_formatter() && self.state.json == JsonOutcome::Split;
-        for name in step.names.iter().chain(&step.targets).map(String::as_str) {
+        for name in step.names.iter().map(String::as_str) {
             let is_free =
                 self.may_be_message(name) && self.state.dropped_names.iter().all(|dropped| dropped.as_str() != name);
             // A template may name several for different senders, and must not get the message twice.
@@ -260,6 +272,13 @@ impl<'a> QueryRun<'a> {
             }
         }
         self.state.is_message_dropped &= !(step.is_formatter() && self.names_alias(step));
+        // A new value for a label that the step has not read may replace the message, or stand beside it.
+        for target in &step.targets {
+            if self.may_be_message(target) {
+                self.state.dropped_names.push(target.as_str().into());
+                self.state.is_message_dropped = true;
+            }
+        }
     }
 
     fn names_alias(&self, step: &Step) -> bool {
