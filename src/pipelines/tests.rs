@@ -525,6 +525,13 @@ fn json_gives_the_same_result_for_a_raw_and_a_split_record() {
         &[("a", "1"), ("log.offset", "5")],
     );
     assert!(shown(&of_beat)[0].ends_with(" message=late"), "{:?}", shown(&of_beat));
+    assert_eq!(
+        only_line(&run_split("{kind='logql', query='| json | _m=`late`'}", "late", &[("a", "1")])),
+        Some("late")
+    );
+    let of_collector = [("stream", "stdout"), ("log.file.path", "/x")];
+    let mask = "{kind='logql', query='| json | line_format `{{ trunc 2 .log }}`'}";
+    assert_eq!(only_line(&run_split(mask, "late", &of_collector)), Some("la"));
     let of_fluentd = run_split(
         "{kind='logql', query='| json | line_format `{{ trunc 4 .log }}` | drop log'}",
         r#"{"a":1}"#,
@@ -658,6 +665,8 @@ fn later_stages_treat_a_raw_and_a_split_record_alike_after_json() {
         (format!("{}, {message}", logql("| _timestamp=`1`")), Some("paid 7")),
         (format!("{}, {}", logql("| line_format `{{.msg}}!`"), logql("| msg=`paid 7`")), Some("paid 7!")),
         (logql("| msg=`other`"), None),
+        (logql("| line_format `{{ or .log .msg }}` | msg=~`paid.*`"), Some("paid 7")),
+        (logql("| label_format msg=absent | line_format `{{.region}} {{.msg}}`"), Some("eu paid 7")),
         (logql("| drop log | line_format `{{.region}} {{.msg}}`"), Some("eu paid 7")),
         (format!("{}, {}, {message}", logql("| drop log"), logql("| message=`x` or msg=~`paid.*`")), Some("paid 7")),
         (logql(r"| regexp `(?P<n>7)` | line_format `{{.msg}} ({{.n}})`"), Some("paid 7 (7)")),

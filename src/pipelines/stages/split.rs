@@ -24,7 +24,7 @@ pub(super) fn is_document(line: &str) -> bool {
 pub(super) fn may_name_message(name: &str, known_key: Option<&str>) -> bool {
     match known_key {
         Some(key) => name == key || MESSAGE_KEYS.contains(&name),
-        None => matches!(role(name.as_bytes()), MemberRole::Text(_)) && !is_vague_message_key(name.as_bytes()),
+        None => matches!(role_of_label(name), MemberRole::Text(_)) && !is_vague_message_key(name.as_bytes()),
     }
 }
 

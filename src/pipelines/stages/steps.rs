@@ -150,17 +150,24 @@ impl<'a> QueryRun<'a> {
             (self.state.has_matched, self.has_new_line) = (None, true);
             let is_wrapper = |name: &&String| {
                 self.aliases.contains(&name.as_str())
-                    && (*name == WRAPPER_KEY || self.message.as_deref().is_some_and(is_document))
+                    && (*name == WRAPPER_KEY && self.is_of_container()
+                        || self.message.as_deref().is_some_and(is_document))
             };
             if let Some(name) = step.names.iter().find(is_wrapper) {
                 self.state.wrapper_name = Some(name.as_str().into());
             }
         }
+        let free: Vec<_> = step.targets.iter().filter(|target| self.may_be_message(target)).collect();
         let edits_message = step.kind == StepKind::LineEdit && self.message.as_ref() == Some(&self.output.line);
         let passes = step.pipeline.leading_line_filters().matches(self.output.line.as_bytes())
             && step.pipeline.process(self.input.timestamp, &mut self.output);
         if edits_message {
             self.set_message(self.output.line.clone());
+        }
+        // A new value for a label that the step has not read may replace the message, or stand beside it.
+        for target in free.into_iter().filter(|target| self.output.fields.get(target).is_some()) {
+            self.state.dropped_names.push(target.as_str().into());
+            self.state.is_message_dropped = true;
         }
         self.follow_aliases(step);
         passes
@@ -192,6 +199,10 @@ impl<'a> QueryRun<'a> {
         self.may_be_message(name) && self.message.as_ref().is_some_and(|message| is_document(message))
     }
 
+    fn is_of_container(&self) -> bool {
+        ["stream", "source"].iter().any(|name| matches!(self.value(name), Some("stdout" | "stderr")))
+    }
+
     fn value(&self, name: &str) -> Option<&str> {
         self.output.fields.get(name).filter(|value| !value.is_empty())
     }
@@ -201,7 +212,7 @@ impl<'a> QueryRun<'a> {
         may_name_message(name, self.record.message_key.as_ref().map(SharedText::as_str))
             && self.state.wrapper_name.as_ref().is_none_or(|wrapper| wrapper.as_str() == name)
             && self.value(name).is_none()
-            && !self.input.metadata.iter().any(|(field, _)| is_inside(field))
+            && (self.is_of_container() || !self.input.metadata.iter().any(|(field, _)| is_inside(field)))
     }
 
     fn note_copy(&mut self, source: &str, label: &str) {
@@ -217,8 +228,7 @@ impl<'a> QueryRun<'a> {
                 .count()
         };
         let may_be_split = step.kind == StepKind::LeadingJson && self.record.may_be_split;
-        let is_wrapped = step.unwraps
-            && ["stream", "source"].iter().any(|name| matches!(self.value(name), Some("stdout" | "stderr")));
+        let is_wrapped = step.unwraps && self.is_of_container();
         let is_split = may_be_split && (is_wrapped || !is_document(&self.output.line));
         let is_with_members = may_be_split && (is_wrapped || has_members(&self.input));
         if is_with_members {
@@ -272,13 +282,6 @@ impl<'a> QueryRun<'a> {
             }
         }
         self.state.is_message_dropped &= !(step.is_formatter() && self.names_alias(step));
-        // A new value for a label that the step has not read may replace the message, or stand beside it.
-        for target in &step.targets {
-            if self.may_be_message(target) {
-                self.state.dropped_names.push(target.as_str().into());
-                self.state.is_message_dropped = true;
-            }
-        }
     }
 
     fn names_alias(&self, step: &Step) -> bool {
