@@ -631,6 +631,13 @@ fn a_secret_is_followed_from_wherever_a_stage_has_read_it() {
 }
 
 #[test]
+fn the_most_redactions_that_each_change_a_copied_value_end() {
+    let redactions = ", {kind='redact', patterns=['a'], with='a'}".repeat(limits::PIPELINE_STAGES_MAX - 1);
+    let stages = format!("{{kind='logql', query='| label_format x=user'}}{redactions}");
+    assert!(shown(&run(&stages, &["m"], &[("user", "a")]))[0].ends_with("m | x=a"));
+}
+
+#[test]
 fn what_only_resembles_a_secret_stays_after_a_stage_that_has_not_read_it() {
     let stages = "{kind='logql', query='| json | line_format `{{.ip}} {{.order}} {{.admin}}` | drop app'}, {kind='redact', fields=['token'], with='#'}";
     let fields = [

@@ -25,10 +25,13 @@ impl RedactStage {
     pub(super) fn redact_copies(&self, searched_line: &SharedText, record: &mut PipelineRecord) {
         let PipelineRecord { labels, record, earlier, copied, is_redacted, .. } = record;
         // The detectors have changed the copies of these values in the same way.
-        let changed = |(name, value): &(SharedText, SharedText)| {
-            Some((name.clone(), self.redact_value(b"", value.as_bytes(), &NOTHING_KNOWN)?.into()))
-        };
-        copied.append(&mut copied.iter().filter_map(changed).collect());
+        // Only this stage also looks for the old values. Keeping both would double the list in every stage.
+        let mut replaced = Vec::new();
+        for (name, value) in copied.iter_mut() {
+            if let Some(new) = self.redact_value(b"", value.as_bytes(), &NOTHING_KNOWN) {
+                replaced.push((name.clone(), std::mem::replace(value, new.into())));
+            }
+        }
         let Some((sent_labels, sent)) = earlier.first().filter(|_| self.keys.is_some() || !self.patterns.is_empty())
         else {
             return;
@@ -44,7 +47,10 @@ impl RedactStage {
             let values = earlier.metadata.iter().map(|(_, value)| value);
             values.chain([&earlier.line]).for_each(|text| self.add_secrets(text.as_bytes(), &mut secrets));
         }
-        let copied = copied.iter().filter(|(name, value)| is_secret(name) || secrets.contains(value.as_bytes()));
+        let copied = copied
+            .iter()
+            .chain(&replaced)
+            .filter(|(name, value)| is_secret(name) || secrets.contains(value.as_bytes()));
         let copied: BTreeSet<&[u8]> = copied.map(|(_, value)| value.as_bytes()).collect();
         if secrets.is_empty() && copied.is_empty() {
             return;
