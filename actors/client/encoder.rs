@@ -6,6 +6,8 @@
 //! PushRequest { 1 streams*: { 1 labels: string, 2 entries*: {
 //!     1 timestamp: { 1 seconds: int64, 2 nanos: int32 }, 2 line: string, 3 metadata*: { 1 name: string, 2 value: string } } } }
 //! ```
+//!
+//! Millpond adds `1000 message_key: string` to an entry. Loki and earlier releases skip it.
 
 use bytes::Bytes;
 
@@ -27,6 +29,18 @@ impl PushStreamEncoder {
 
     /// Adds a record. `timestamp` is in nanoseconds since the Unix epoch.
     pub fn push<'a>(&mut self, timestamp: i64, line: &str, metadata: impl IntoIterator<Item = (&'a str, &'a str)>) {
+        self.push_split(timestamp, line, None, metadata);
+    }
+
+    /// Like [`Self::push`], for a record from a JSON document. `message_key` tells the tenant's pipeline which member the line was, and is
+    /// empty if the line is the whole document. It is not stored.
+    pub fn push_split<'a>(
+        &mut self,
+        timestamp: i64,
+        line: &str,
+        message_key: Option<&str>,
+        metadata: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) {
         self.scratch.clear();
         let mut time = Vec::with_capacity(16);
         put_varint(&mut time, 1 << 3);
@@ -40,6 +54,9 @@ impl PushStreamEncoder {
             put_bytes(&mut pair, 1, name.as_bytes());
             put_bytes(&mut pair, 2, value.as_bytes());
             put_bytes(&mut self.scratch, 3, &pair);
+        }
+        if let Some(key) = message_key {
+            put_bytes(&mut self.scratch, 1000, key.as_bytes());
         }
         put_bytes(&mut self.entries, 2, &self.scratch);
         self.records += 1;

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::file::PipelineError;
 use self::record::PipelineRecord;
-use self::stages::{ConditionalStage, StageContext, Verdict};
+use self::stages::{ConditionalStage, StageContext, StreamQueries, Verdict};
 
 /// A tenant's pipeline in the catalogue, where its name is the tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,13 +175,11 @@ impl Pipeline {
         let mut contexts: Vec<_> = self.stages.iter().map(|_| StageContext::new(bounds)).collect();
         let (mut output, mut counts) = (OutputStreams::default(), PipelineCounts::default());
         for StreamRecords { labels, records } in streams {
+            let queries = may_be_split.then(|| StreamQueries::new(&self.stages, labels));
             for sent in records {
                 counts.processed += 1;
-                let mut record = if may_be_split {
-                    PipelineRecord::maybe_split(labels, sent)
-                } else {
-                    PipelineRecord::new(labels, sent)
-                };
+                let mut record = PipelineRecord::new(labels, sent);
+                queries.iter().for_each(|queries| queries.recognize(&mut record));
                 let mut failure = None;
                 let is_dropped = self.stages.iter().zip(&mut contexts).zip(1..).any(|((stage, context), number)| {
                     let verdict = stage.apply(&mut record, context);

@@ -2,7 +2,7 @@
 
 use millpond_base::label::{Labels, NUMBER_MARK, SERVICE_LABEL, field_name, label_name, sent_name};
 use millpond_base::record::{Record, SharedText};
-use millpond_decode::normalize::{MESSAGE_FIELD, TextPairs, access_fields, finish_again};
+use millpond_decode::normalize::{TextPairs, access_fields, finish_again, take_message_key};
 
 use crate::PipelineCounts;
 
@@ -11,36 +11,66 @@ use crate::PipelineCounts;
 pub(crate) struct PipelineRecord {
     pub(crate) labels: Labels,
     pub(crate) record: Record,
-    /// The labels and the record before each `logql` stage, which may have parted a secret from its key. The oldest is first.
+    /// The labels and the record before each `logql` stage, which may have parted a secret from its key. The oldest is first. Each record
+    /// also has the fields that its stage has extracted and removed again.
     pub(crate) earlier: Vec<(Labels, Record)>,
     /// The values that those stages have copied, under the names by which they read them.
     pub(crate) copied: TextPairs,
     /// Set by a stage that could not do its work, to the reason. The record is still stored.
     pub(crate) failure: Option<&'static str>,
-    pub(crate) may_be_split: bool,
     /// The fields that `send` or the agent took from the line of an access log, unless a query has since set or removed them.
     pub(crate) derived: Vec<SharedText>,
     pub(crate) parsed: ParseState,
-    /// The member of a split document that the line is, if the record names it.
-    pub(crate) message_key: Option<SharedText>,
+    pub(crate) message: Option<MessageName>,
     pub(crate) is_redacted: bool,
     /// Set by a stage after which two fields may have the same name.
     pub(crate) has_new_names: bool,
 }
 
+/// The name of the member that became the line of a split record.
+#[derive(Clone, Debug)]
+pub(crate) struct MessageName {
+    pub(crate) key: SharedText,
+    /// The label as which `| json` extracts it.
+    pub(crate) label: SharedText,
+    /// Set if the sender has not said which member it was, or whether there was a document.
+    pub(crate) is_guessed: bool,
+}
+
+impl MessageName {
+    pub(crate) fn is(&self, name: &str) -> bool {
+        name == self.key.as_str() || name == self.label.as_str()
+    }
+}
+
 /// What the queries of earlier stages have found out, so that one query and several give the same result.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ParseState {
+    pub(crate) line: LineKind,
     pub(crate) json: JsonOutcome,
     pub(crate) message: MessagePlace,
-    /// The name under which a template has unwrapped the message. The others then belong to what was inside.
-    pub(crate) wrapper_name: Option<SharedText>,
-    /// The names under which a stage has dropped or replaced the message. It may have had another, so later stages can still read it.
-    pub(crate) dropped_names: Vec<SharedText>,
-    /// Set by such a drop, until a formatter reads the message. It is then not stored in a field.
-    pub(crate) is_message_dropped: bool,
     /// Whether parsers have run on the current line, and then whether one has extracted something.
     pub(crate) has_matched: Option<bool>,
+}
+
+/// What the line is to a leading `| json`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum LineKind {
+    /// Its sender has split nothing off.
+    #[default]
+    Whole,
+    /// The message of a split record. If it is a document too, that is parsed.
+    Message,
+    /// A message that is a document, which the pipeline unwraps itself.
+    Wrapped,
+    /// A template's replacement for the message.
+    Formatted,
+}
+
+impl LineKind {
+    pub(crate) fn is_message(self) -> bool {
+        matches!(self, Self::Message | Self::Wrapped)
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,14 +83,14 @@ pub(crate) enum JsonOutcome {
     Failed,
 }
 
-/// Where the member is that `| json` would have extracted, had it not become the line of a split record.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// Where the value is of the label as which `| json` has extracted the message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum MessagePlace {
     #[default]
     Nowhere,
     Line,
     /// A stage has replaced the line. The field is stored only if the last line lacks its value.
-    Field(SharedText),
+    Field,
 }
 
 /// Returns true if `name` is how a stored field was sent, how LogQL spells it, or how earlier releases numbered it.
@@ -71,17 +101,17 @@ pub(crate) fn is_named(stored: &str, name: &str) -> bool {
 
 impl PipelineRecord {
     pub(crate) fn new(labels: &Labels, record: &Record) -> Self {
+        let mut record = record.clone();
+        let key = take_message_key(&mut record);
         Self {
             labels: labels.clone(),
-            record: record.clone(),
+            record,
             earlier: Vec::new(),
             copied: Vec::new(),
             failure: None,
-            may_be_split: false,
             derived: Vec::new(),
             parsed: ParseState::default(),
-            message_key: (record.metadata.iter().find(|(name, _)| name.as_bytes() == MESSAGE_FIELD.as_bytes()))
-                .map(|(_, key)| key.clone()),
+            message: key.map(|key| MessageName { label: key.clone(), key, is_guessed: false }),
             is_redacted: false,
             has_new_names: false,
         }
@@ -98,12 +128,18 @@ impl PipelineRecord {
         self.field_index(name).map(|at| self.record.metadata[at].1.as_str()).or_else(|| self.labels.get(name))
     }
 
-    /// Like [`Self::new`], for a sender that may have split the record.
-    pub(crate) fn maybe_split(labels: &Labels, record: &Record) -> Self {
-        let derived = access_fields(&record.line);
-        let is_access = derived.iter().all(|field| record.metadata.contains(field));
-        let derived = derived.into_iter().filter(|_| is_access).map(|(name, _)| name).collect();
-        Self { may_be_split: true, derived, ..Self::new(labels, record) }
+    /// Notes the fields that a sender has taken from the line of an access log.
+    pub(crate) fn find_derived(&mut self) {
+        let derived = access_fields(&self.record.line);
+        if derived.iter().all(|field| self.record.metadata.contains(field)) {
+            self.derived = derived.into_iter().map(|(name, _)| name).collect();
+        }
+    }
+
+    /// Returns the key of the message if the sender has named it and the line still is that message.
+    pub(crate) fn key_of_line(&self) -> Option<&SharedText> {
+        let is_message = self.parsed.line.is_message() || self.parsed.message == MessagePlace::Line;
+        self.message.as_ref().filter(|name| is_message && !name.is_guessed).map(|name| &name.key)
     }
 
     pub(crate) fn derived_fields(&self) -> TextPairs {
@@ -129,9 +165,9 @@ impl PipelineRecord {
     }
 
     pub(crate) fn finish(mut self, counts: &mut PipelineCounts) -> (Labels, Record) {
-        if let MessagePlace::Field(place) = &self.parsed.message {
+        if let Some(MessageName { label, .. }) = self.message.filter(|_| self.parsed.message == MessagePlace::Field) {
             let Record { line, metadata, .. } = &mut self.record;
-            metadata.retain(|(name, value)| name != place || !line.as_str().contains(value.as_str()));
+            metadata.retain(|(name, value)| *name != label || !line.as_str().contains(value.as_str()));
         }
         counts.truncated += u64::from(finish_again(&mut self.record, self.has_new_names).is_some());
         counts.redacted += u64::from(self.is_redacted);

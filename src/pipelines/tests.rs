@@ -4,13 +4,15 @@
 use millpond_base::label::{Labels, sent_name};
 use millpond_base::limits;
 use millpond_base::record::{Record, StreamRecords};
-use millpond_decode::protocol::TimestampBounds;
+use millpond_decode::protocol::{DecodeOptions, RequestBodyFormat, TimestampBounds, decode};
 use millpond_pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput, RunOptions, StageFailure};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
 const NOW: i64 = 1_800_000_000_000_000_000;
 const BOUNDS: TimestampBounds = TimestampBounds { now: NOW, latest: NOW, oldest: Some(NOW - 86_400_000_000_000) };
+/// The name of the field in which a decoder passes the key of the message.
+const MESSAGE_KEY: &str = "";
 const ALL: &str = "{kind='redact', builtin=['card', 'email', 'token'], fields=['password', 'api_key', 'authorization', 'cookie', 'pin']}";
 
 fn pipeline(stages: &str) -> Pipeline {
@@ -18,8 +20,9 @@ fn pipeline(stages: &str) -> Pipeline {
 }
 
 fn stream(lines: &[&str], fields: &[(&str, &str)]) -> Vec<StreamRecords> {
-    let fields = fields.iter().chain(&[("detected_level", "unknown")]);
-    let metadata: Vec<_> = fields.map(|(name, value)| ((*name).into(), (*value).into())).collect();
+    let mut fields = [fields, &[("detected_level", "unknown")]].concat();
+    fields.sort_by_key(|(name, _)| *name == MESSAGE_KEY);
+    let metadata: Vec<_> = fields.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
     let records = lines.iter().map(|line| Record { timestamp: NOW, line: (*line).into(), metadata: metadata.clone() });
     vec![StreamRecords { labels: Labels::new([("app", "shop"), ("service_name", "shop")]), records: records.collect() }]
 }
@@ -483,6 +486,13 @@ fn run_split(stages: &str, line: &str, fields: &[(&str, &str)]) -> PipelineOutpu
     pipeline(stages).run(&stream(&[line], fields), &BOUNDS, RunOptions { may_be_split: true, sheds: false }).unwrap()
 }
 
+/// Runs the stages on what a node decodes from a JSON line, which it splits.
+fn run_decoded(stages: &str, document: &str) -> PipelineOutput {
+    let options = DecodeOptions { keeps_message_keys: true, ..DecodeOptions::default() };
+    let decoded = decode(RequestBodyFormat::JsonLines, &document.to_owned().into(), &BOUNDS, &options).unwrap();
+    pipeline(stages).run(&decoded.streams, &BOUNDS, RunOptions { may_be_split: true, sheds: false }).unwrap()
+}
+
 fn only_line((streams, _): &PipelineOutput) -> Option<&str> {
     streams.first().map(|stream| stream.records[0].line.as_str())
 }
@@ -546,7 +556,7 @@ fn json_gives_the_same_result_for_a_raw_and_a_split_record() {
 fn stages_see_the_member_that_became_the_line_under_its_own_name() {
     const SECRET_BODY: &str = ", {kind='redact', fields=['body'], with='#'}";
     let logql = |query: &str| format!("{{kind='logql', query='{query}'}}");
-    let named = |key| [("message_field", key), ("path", "/in")];
+    let named = |key| [(MESSAGE_KEY, key), ("path", "/in")];
     for (stage, fields, expected) in [
         (logql(r#"| json | event="login""#), &named("event")[..], Some("login")),
         (logql(r#"| json | event="login""#), &named("body"), None),
@@ -575,6 +585,57 @@ fn stages_see_the_member_that_became_the_line_under_its_own_name() {
     let hidden = run_split(&logql(r#"| json | drop body | line_format "{{.path}}""#), "hunter2", &named("body"));
     assert!(shown(&hidden)[0].ends_with("/in | path=/in"), "{:?}", shown(&hidden));
     assert!(pipeline(&logql(r#"| json | line_format "{{.用户}}""#)).new_key().is_some());
+}
+
+#[test]
+fn a_decoded_document_keeps_and_loses_the_same_values_as_its_raw_line() {
+    let queries = [
+        "| json | __error__=`` | KEY=~`.*4711.*`",
+        "| json | KEY=`other`",
+        "| json | short_message=~`.+`",
+        "| json | line_format `{{.user}}`",
+        "| json | drop short_message | line_format `{{.user}}`",
+        "| json | label_format short_message=`x` | line_format `{{.user}}`",
+        "| json | drop KEY | line_format `{{.user}}`",
+        "| json | line_format `{{.user}} {{.KEY}}` | keep user",
+        "| json | line_format `{{ .KEY | replace \"4711\" \"#\" }}` | drop KEY",
+        "| json | label_format KEY=`{{ .KEY | trunc 2 }}` | line_format `{{.KEY}}`",
+    ];
+    let outcome =
+        |output: PipelineOutput| shown(&output).first().map(|shown| ["4711", "ann"].map(|text| shown.contains(text)));
+    for key in ["msg", "message", "Message", "@m", "log", "event"] {
+        for message in ["pin 4711", r#"{"pin":"4711"}"#, r#"{"pin":"4711"} was sent"#] {
+            let document = format!(r#"{{"{key}":{message:?},"user":"ann"}}"#);
+            for query in queries.map(|query| query.replace("KEY", &key.replace('@', "_"))) {
+                for parts in [vec![query.as_str()], vec!["| json", &query["| json".len()..]]] {
+                    let stages: String =
+                        parts.iter().map(|part| format!("{{kind='logql', query='{part}'}},")).collect();
+                    let (raw, split) = (outcome(run(&stages, &[&document], &[])), run_decoded(&stages, &document));
+                    assert!(!shown(&split).concat().contains(" ="), "the key is not stored");
+                    // A message that is JSON is parsed unless the stages read it whole, and a filter keeps it if that fails.
+                    if message == "pin 4711" || query.contains(&format!(".{key}")) || raw == Some([true; 2]) {
+                        assert_eq!(outcome(split), raw, "{stages} {document}");
+                    }
+                }
+            }
+            let redacted = run_decoded(&format!("{{kind='redact', fields=['{key}']}}"), &document);
+            assert_eq!(only_line(&redacted), Some("[REDACTED]"), "{document}");
+        }
+    }
+}
+
+#[test]
+fn a_message_that_is_json_is_parsed_at_the_level_that_the_stages_expect() {
+    let document = r#"{"message":"{\"message\":\"down\",\"user\":\"ann\"}","region":"eu"}"#;
+    for (queries, expected) in [
+        (&["| json | user=`ann` | line_format `{{.message}}`"][..], "down"),
+        (&["| json | line_format `{{.message}}` | json | __error__=`` | line_format `{{.user}}`"], "ann"),
+        (&["| json", "| line_format `{{.message}}`", "| json | __error__=`` | line_format `{{.user}}`"], "ann"),
+    ] {
+        let stages: String = queries.iter().map(|query| format!("{{kind='logql', query='{query}'}},")).collect();
+        assert_eq!(only_line(&run_decoded(&stages, document)), Some(expected), "{queries:?}");
+    }
+    assert_eq!(only_line(&run_decoded("{kind='logql', query='| json | msg=`a`'}", r#"{"user":"ann"}"#)), None);
 }
 
 #[test]
@@ -622,6 +683,8 @@ fn a_secret_is_followed_from_wherever_a_stage_has_read_it() {
         (r"| regexp `=(?P<x>\w+)` | line_format `m`", "password=hunter2", &[]),
         (&format!("{CAPTURE} | line_format `{{{{.password}}}}!` | keep user"), "ann,hunter2", &[]),
         (&format!("{CAPTURE} | label_format x=password"), "ann,hunter2", &[]),
+        (&format!("{CAPTURE} | drop password"), "ann,hunter2", &[]),
+        (&format!("{CAPTURE} | keep user"), "ann,hunter2", &[]),
     ] {
         let redactions = "{kind='redact', builtin=['email']}, {kind='redact', fields=['password']}";
         let shown =
@@ -659,7 +722,8 @@ fn what_only_resembles_a_secret_stays_after_a_stage_that_has_not_read_it() {
 
 #[test]
 fn later_stages_treat_a_raw_and_a_split_record_alike_after_json() {
-    let (raw, fields) = (r#"{"@timestamp":"1","msg":"paid 7","region":"eu"}"#, [("region", "eu")]);
+    let (raw, fields) =
+        (r#"{"@timestamp":"1","msg":"paid 7","region":"eu"}"#, [("region", "eu"), (MESSAGE_KEY, "msg")]);
     let logql = |query: &str| format!("{{kind='logql', query='{query}'}}");
     let message = logql("| line_format `{{.msg}}`");
     for (stages, expected) in [
@@ -719,11 +783,11 @@ fn a_template_masks_a_split_record_and_leaves_no_copy_of_what_was_dropped() {
         (&["| json | message!=`x` | line_format `{{ trunc 3 .msg }}` | drop msg"], "pin | user=ann"),
         (&["| line_format `{{ trunc 3 __line__ }}` | json | line_format `{{.a}}`"], "pin | user=ann"),
         (&["| line_format `user=ann`", "| logfmt | drop user | line_format `{{ trunc 4 __line__ }}`"], "} user |"),
-        (&["| json", "| line_format `{{.user}}{{.err}}`"], "ann | user=ann message=pin 7"),
+        (&["| json", "| line_format `{{.user}}{{.err}}`"], "ann | user=ann msg=pin 7"),
         (&["| json", "| line_format `{{.user}}`", "| keep user"], "ann | user=ann"),
     ] {
         let stages: Vec<_> = queries.iter().map(|query| format!("{{kind='logql', query='{query}'}}")).collect();
-        let shown = shown(&run_split(&stages.join(","), "pin 7", &[("user", "ann")])).concat();
+        let shown = shown(&run_split(&stages.join(","), "pin 7", &[("user", "ann"), (MESSAGE_KEY, "msg")])).concat();
         assert!(shown.ends_with(expected), "{queries:?}: {shown}");
     }
     let mask = "{kind='logql', query='| json'}, {kind='logql', match='| env!=`dev`', query='| line_format `{{ __line__ | trunc 3 }}`'}";

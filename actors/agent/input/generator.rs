@@ -43,7 +43,7 @@ impl LineGenerator {
         let labels =
             [("service_name", service.to_owned()), ("host", format!("{service}-{host}")), ("level", level.into())];
         let labels = labels.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        InputLogLine { labels, timestamp: None, text, metadata: Vec::new() }
+        InputLogLine { labels, text, ..InputLogLine::default() }
     }
 
     fn access(&mut self) -> String {

@@ -38,6 +38,8 @@ pub struct InputLogLine {
     /// Nanoseconds since the Unix epoch, if the line has a timestamp.
     pub timestamp: Option<i64>,
     pub text: String,
+    /// See [`RawRecord::message_key`].
+    pub message_key: Option<SharedText>,
     /// Structured metadata.
     pub metadata: Vec<(String, String)>,
 }
@@ -97,7 +99,7 @@ impl InputLogLine {
             pairs.into_iter().map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned())).collect()
         };
         let (labels, text, metadata) = (owned(record.labels), record.text.as_str().to_owned(), owned(record.fields));
-        (Self { labels, timestamp: record.time.nanos(), text, metadata }, is_cut)
+        (Self { labels, timestamp: record.time.nanos(), text, message_key: record.message_key, metadata }, is_cut)
     }
 }
 

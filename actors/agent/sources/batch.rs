@@ -54,9 +54,10 @@ impl BatchBuilder {
         });
         let (_, stream) = &mut self.streams[self.current];
         let before = stream.encoded_bytes();
-        stream.push(
+        stream.push_split(
             time,
             record.text.as_str(),
+            record.message_key.as_ref().map(|key| key.as_str()),
             record.fields.iter().map(|(name, value)| (name.as_str(), value.as_str())),
         );
         self.encoded_bytes += stream.encoded_bytes() - before;

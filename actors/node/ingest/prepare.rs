@@ -26,14 +26,14 @@ use millpond_core::backup::{BackupError, replay};
 use millpond_core::block::l0::BatchEncoder;
 use millpond_core::deletion::newest_timestamp;
 use millpond_core::id::{IdempotencyKey, ShardId};
-use millpond_core::label::Labels;
-use millpond_core::label::Spelling;
+use millpond_core::label::{Labels, Spelling};
 use millpond_core::limits::{ENTRY_BYTES_MAX, RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, STREAM_TTL};
+use millpond_core::normalize::take_message_key;
 use millpond_core::pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput, RunOptions};
 use millpond_core::protocol::kafka::TOPIC_LABEL;
 use millpond_core::protocol::{
-    BulkItem, DECODING_VERSION, DecodedRequest, ProtocolError, RecordRejections, RecordWithDedupKey, RequestBodyFormat,
-    TimestampBounds, decode, decompress_body,
+    BulkItem, DECODING_VERSION, DecodeOptions, DecodedRequest, ProtocolError, RecordRejections, RecordWithDedupKey,
+    RequestBodyFormat, TimestampBounds, decode, decompress_body,
 };
 use millpond_core::record::{Record, StreamRecords};
 use millpond_core::routing::{
@@ -163,7 +163,7 @@ impl SplitIngestRequest {
                 ShardFamily { size: sizes.get(&(family.first, key)).copied().unwrap_or(family.size), ..family };
             let (key, parts) = family.divide(parts, &tenant, key, rules.strategy, rules.part_bytes_max);
             let count = parts.len();
-            for RequestPart { shard, part, streams } in parts {
+            for RequestPart { shard, part, mut streams } in parts {
                 let (streams, batch) = match &pipeline {
                     Some((pipeline, bounds)) => {
                         let ((output, counts), batch) =
@@ -172,6 +172,8 @@ impl SplitIngestRequest {
                         (output, batch)
                     }
                     None => {
+                        let records = streams.iter_mut().flat_map(|stream| &mut stream.records);
+                        records.for_each(|record| drop(take_message_key(record)));
                         let batch = encode_batch(&tenant, &streams);
                         (streams, batch)
                     }
@@ -274,6 +276,8 @@ pub fn prepare(
             return Ok(SplitIngestRequest { pipeline: pipeline.map(|pipeline| (pipeline, *acceptance)), ..split });
         }
     };
+    // Also without a pipeline, because the keys count towards the size of a part, and a retry may meet a new pipeline.
+    let preset = DecodeOptions { keeps_message_keys: true, ..preset };
     let body = decompress_body(kind, encoding, body, &mut |more| reservation.grow(more as u64))?;
     let DecodedRequest {
         mut streams,

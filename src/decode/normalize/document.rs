@@ -46,19 +46,6 @@ static ROLES: KnownNames<MemberRole> = KnownNames::new(&[
     (MemberRole::Text(2), &["body", "event"]),
 ]);
 
-/// The field that names the member that became the line, if that name [may mean something else](is_vague_message_key). Pipelines need it.
-pub const MESSAGE_FIELD: &str = "message_field";
-
-/// Returns true if a member with this name can become the line, although it is often data beside a message.
-pub fn is_vague_message_key(name: &[u8]) -> bool {
-    [&b"body"[..], b"event", b"line", b"text"].iter().any(|vague| name.eq_ignore_ascii_case(vague))
-}
-
-#[inline]
-fn message_field(key: SharedText) -> Option<(SharedText, SharedText)> {
-    is_vague_message_key(key.as_bytes()).then_some((SharedText::from_static(MESSAGE_FIELD), key))
-}
-
 #[inline]
 pub fn role(name: &[u8]) -> MemberRole {
     ROLES.get(name).unwrap_or(MemberRole::Other)
@@ -130,8 +117,8 @@ fn flatten(fields: &mut TextPairs, name: SharedText, value: JsonText, later: usi
 
 /// Adds all members of a document to the fields of a record.
 pub(crate) fn flatten_into(document: JsonObjectMembers, fields: &mut TextPairs) {
-    // Reserve one extra slot for the `detected_level` field.
-    fields.reserve_exact(document.0.len() + 1);
+    // The level and the message key follow.
+    fields.reserve_exact(document.0.len() + 2);
     for (later, (name, value)) in (0..document.0.len()).rev().zip(document.0) {
         flatten(fields, name, value, later);
     }
@@ -151,10 +138,10 @@ impl RawRecord {
         Self::of_layout(document, layout, None)
     }
 
-    /// Converts a document into a record, using the member `name` as the line.
+    /// Converts a document into a record, using the member `name` as the line. That name is the protocol's, and not the sender's.
     pub(crate) fn of_member(document: JsonObjectMembers, name: &str, time: Option<i64>) -> Self {
         let layout = DocumentLayout { text_at: document.position(name), time_at: None, time: time.into() };
-        Self::of_layout(document, layout, None)
+        Self { message_key: None, ..Self::of_layout(document, layout, None) }
     }
 
     /// Converts a JSON document sent to `/api/v1/records` into a record. That API keeps the sender's timestamps, stores each nested object
@@ -171,12 +158,12 @@ impl RawRecord {
             return Self::of_layout(document, layout, Some(source));
         }
         let (mut record, mut inner) = (Self { time, ..Self::default() }, TextPairs::new());
-        record.fields.reserve_exact(document.0.len());
+        record.fields.reserve_exact(document.0.len() + 1);
         for (at, (name, value)) in document.0.into_iter().enumerate() {
             if Some(at) == text_at {
                 record.text = value.text;
                 // `line` is this API's own name.
-                inner.extend(message_field(name).filter(|(_, name)| name.as_bytes() != b"line"));
+                record.message_key = Some(name).filter(|name| name.as_bytes() != b"line");
             } else if Some(at) != time_at {
                 if value.is_object() {
                     flatten(&mut inner, name.clone(), value.clone(), 0);
@@ -211,6 +198,7 @@ impl RawRecord {
             let is_complete = source.is_some() || members.len() <= DOCUMENT_MEMBERS_MAX;
             if is_complete && (text_at.is_none() || record.text.len() <= LINE_BYTES_MAX) {
                 flatten_into(document, &mut record.embedded_fields);
+                record.message_key = Some(SharedText::default());
                 return record;
             }
         }
@@ -219,8 +207,7 @@ impl RawRecord {
         for at in taken.into_iter().rev().flatten() {
             let (name, value) = document.0.remove(at);
             if Some(at) == text_at {
-                record.text = value.text;
-                record.fields.extend(message_field(name));
+                (record.text, record.message_key) = (value.text, Some(name));
             }
         }
         flatten_into(document, &mut record.fields);

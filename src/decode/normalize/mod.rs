@@ -19,6 +19,7 @@ mod known_names;
 mod kubernetes;
 mod labels;
 mod level;
+mod message_key;
 mod names;
 mod repair;
 #[cfg(test)]
@@ -26,7 +27,7 @@ mod tests;
 mod time;
 
 pub(crate) use self::document::{DocumentLayout, flatten_into};
-pub use self::document::{MESSAGE_FIELD, MemberRole, is_vague_message_key, role};
+pub use self::document::{MemberRole, role};
 pub(crate) use self::kubernetes::stable_tag;
 pub use self::labels::SERVICE_LABELS;
 pub(crate) use self::labels::{SERVICE_NAME, service_of_labels};
@@ -35,6 +36,8 @@ pub(crate) use self::level::{
     DETECTED_LEVEL, LogSeverity, SEVERITIES, level_of_priority, of_fields as level_of_fields, of_line as level_of_line,
     split_priority, without_colors_at_start,
 };
+pub(crate) use self::message_key::attach_message_key;
+pub use self::message_key::take_message_key;
 pub use self::repair::{ORIGINAL_TIMESTAMP, RecordRepair, TRUNCATED, fit};
 pub(crate) use self::time::in_likely_unit;
 pub use self::time::time_of_value;
@@ -55,6 +58,8 @@ pub struct RawRecord {
     pub time: ParsedTime,
     /// The log line. It may still exceed the line size limit.
     pub text: SharedText,
+    /// The member of a document that became the line. It is empty if the line is the whole document.
+    pub message_key: Option<SharedText>,
     /// The labels that the protocol defines.
     pub labels: TextPairs,
     /// The record's metadata fields. If two have the same name, the later one keeps the name.

@@ -14,7 +14,7 @@ use super::{
     BodyPosition, DecodeOptions, DecodedRequest, ProtocolError, RecordRejection, RecordWithDedupKey, RejectionReason,
     TimestampBounds,
 };
-use crate::normalize::{RawRecord, RecordNormalizer, RecordRepair, SourceOptions, fit};
+use crate::normalize::{RawRecord, RecordNormalizer, RecordRepair, SourceOptions, attach_message_key, fit};
 
 /// Normalizes, repairs and validates the records of one request body, and groups them into streams.
 pub(super) struct RecordCollector<'a> {
@@ -101,7 +101,7 @@ impl<'a> RecordCollector<'a> {
             }
         };
         let level = raw.level_field();
-        let RawRecord { time, repair, mut text, mut fields, .. } = raw;
+        let RawRecord { time, repair, mut text, mut fields, message_key, .. } = raw;
         fields.extend(level);
         let mut stamp = SentTimestamp::of(time);
         fields.extend(self.validator.replace_unusable_timestamp(&mut stamp));
@@ -109,7 +109,10 @@ impl<'a> RecordCollector<'a> {
         for repair in [repair, of_time, fit(&mut text, &mut fields)].into_iter().flatten() {
             self.validator.repaired(repair);
         }
-        Ok(self.validator.validate_record(at, stamp, text, MetadataBuilder::of(fields))?.map(|record| (stream, record)))
+        Ok(self.validator.validate_record(at, stamp, text, MetadataBuilder::of(fields))?.map(|mut record| {
+            attach_message_key(&mut record, message_key.filter(|_| self.options.keeps_message_keys));
+            (stream, record)
+        }))
     }
 
     /// Normalizes a record and finds its stream.

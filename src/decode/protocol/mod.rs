@@ -46,7 +46,6 @@ pub use self::label_text::{LabelTextError, parse_labels};
 use self::options::MessageTranscoder;
 pub use self::options::{DecodeOptions, ListenerTimestampSettings};
 pub use self::otlp::json::records_of_line as records_of_otlp_line;
-use self::validate::RecordValidator;
 use crate::normalize::RecordRepair;
 use crate::reader::InputFormat;
 use millpond_base::class::ErrorClass;
@@ -499,9 +498,7 @@ pub fn decode(
     let (mut collector, mut items) = (RecordCollector::new(bounds, options), Vec::new());
     let mut transcoder = MessageTranscoder { encoding: options.encoding, invalid: 0 };
     match kind {
-        RequestBodyFormat::LokiProtobuf => {
-            return loki_protobuf::decode(body, RecordValidator::new(bounds, options.lenient));
-        }
+        RequestBodyFormat::LokiProtobuf => return loki_protobuf::decode(body, bounds, options),
         RequestBodyFormat::LokiJson => return loki_json::decode(body, bounds, options.lenient),
         RequestBodyFormat::Json => return records::decode(InputFormat::Json, body, bounds, options),
         RequestBodyFormat::Records => return records::decode(InputFormat::FromFirstRecord, body, bounds, options),

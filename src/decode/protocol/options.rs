@@ -16,7 +16,7 @@ pub struct ListenerTimestampSettings {
     pub arrival_time: bool,
 }
 
-/// Per-request decoding options. A Loki push uses only `lenient`, and Millpond's own record format only the time zone.
+/// Per-request decoding options. Of the sender's, a Loki push uses only `lenient`, and Millpond's own record format only the time zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DecodeOptions {
     /// Default values for records, by their protocol-specific names: `index`, `host`, `sourcetype`.
@@ -30,6 +30,9 @@ pub struct DecodeOptions {
     pub lenient: bool,
     /// The encoding of a listener's syslog, GELF or JSON lines. These are never deduplicated, so it is not part of the hash.
     pub encoding: Option<LegacyEncoding>,
+    /// Whether records say which member of a document their line was. The caller must then
+    /// [remove](crate::normalize::take_message_key) that before it stores them.
+    pub keeps_message_keys: bool,
 }
 
 impl DecodeOptions {

@@ -17,7 +17,7 @@ use super::validate::{MetadataBuilder, RecordValidator, SentTimestamp};
 use super::{
     BodyPosition, DecodeOptions, DecodedRequest, ProtocolError, RecordRejection, RejectionReason, TimestampBounds,
 };
-use crate::normalize::{RawRecord, RecordNormalizer, SourceOptions};
+use crate::normalize::{RawRecord, RecordNormalizer, SourceOptions, attach_message_key};
 use crate::reader::{InputFormat, LogReader, ReadError, ReadErrorKind, RecordAtLine};
 
 pub(super) fn decode(
@@ -36,7 +36,8 @@ pub(super) fn decode(
     reader.end();
     while let Some(read) = reader.next_entry() {
         match read {
-            Ok(entry) => {
+            Ok(mut entry) => {
+                entry.record.message_key.take_if(|_| !options.keeps_message_keys);
                 if let Some(date_scanner) = date_scanner.take_if(|_| entry.record.time.is_ambiguous()) {
                     normalizer.date_order =
                         date_scanner.scan_date_order(ObservedDateOrders::default(), [body.clone()].into_iter()).order();
@@ -88,9 +89,12 @@ fn take(
     };
     // The derived `detected_level` field does not count toward the field limits.
     let level = raw.level_field();
-    let mut record = validator.record(at, SentTimestamp::of(raw.time), raw.text, MetadataBuilder::of(raw.fields))?;
-    record.iter_mut().for_each(|record| record.metadata.extend(level.clone()));
-    streams.list[stream].records.extend(record);
+    let (stamp, fields) = (SentTimestamp::of(raw.time), MetadataBuilder::of(raw.fields));
+    if let Some(mut record) = validator.record(at, stamp, raw.text, fields)? {
+        record.metadata.extend(level);
+        attach_message_key(&mut record, raw.message_key);
+        streams.list[stream].records.push(record);
+    }
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use super::collector::RecordCollector;
 use super::document::{each_document, take_time};
 use super::{DecodeOptions, ProtocolError, RejectionReason};
 use crate::json::JsonObjectMembers;
-use crate::normalize::{MESSAGE_FIELD, RawRecord, flatten_into};
+use crate::normalize::{RawRecord, flatten_into};
 use crate::reader::{InputFormat, LogReader, RecordAtLine};
 
 /// Adds the metadata from the event's envelope, falling back to the request's defaults.
@@ -43,7 +43,7 @@ fn event(mut envelope: JsonObjectMembers, collector: &RecordCollector<'_>) -> Re
         None => RawRecord { time: time.into(), text: event.text, ..RawRecord::default() },
     };
     // Docker's driver has the text of every event in `line`.
-    raw_record.fields.retain(|(name, key)| name.as_bytes() != MESSAGE_FIELD.as_bytes() || key.as_bytes() != b"line");
+    raw_record.message_key.take_if(|key| key.as_bytes() == b"line");
     if raw_record.time == ParsedTime::Absent && envelope.get("time").is_some() {
         raw_record.time = ParsedTime::Invalid;
     }

@@ -314,8 +314,10 @@ impl<'a> RecordValidator<'a> {
         let stated = level_of_fields(labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
         let mut differs = NEW_SERVICE_LABELS.iter().any(|name| labels.get(name).is_some());
         for record in records {
+            let message_key = normalize::take_message_key(record);
             self.decoded.bytes_accepted += record.raw_bytes();
             differs |= normalize::finish(record, stated);
+            normalize::attach_message_key(record, message_key);
         }
         if differs {
             self.depends_on_version();

@@ -60,12 +60,7 @@ fn json_object_yields_time_text_and_fields() {
         None,
         &[("err.stack", "at f"), ("ids", "[4,5]")],
     );
-    assert_single_record(
-        r#"{"log":{"level":"info"},"event":"started"}"#,
-        "started",
-        None,
-        &[("message_field", "event"), ("log.level", "info")],
-    );
+    assert_single_record(r#"{"log":{"level":"info"},"event":"started"}"#, "started", None, &[("log.level", "info")]);
     assert_single_record(r#"{"a":1}"#, r#"{"a":1}"#, None, &[]);
     assert_single_record(
         r#"{"t":{"$date":"2026-12-21T20:00:00.001Z"},"s":"I","msg":"x"}"#,

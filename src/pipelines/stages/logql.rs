@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use millpond_base::label::{Labels, Spelling};
 use millpond_base::limits::{LABEL_NAME_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX};
 use millpond_base::record::{Record, SharedText};
-use millpond_decode::normalize::{MESSAGE_FIELD, TextPairs, access_fields};
+use millpond_decode::normalize::{TextPairs, access_fields};
 use millpond_query::pipeline::{ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels, visible_name};
 use serde::Deserialize;
 
@@ -13,7 +13,7 @@ use super::labels::is_valid_label;
 use super::query::{Passes, RecordQuery, UNKNOWN};
 use super::steps::QueryRun;
 use super::{Stage, StageContext, Verdict};
-use crate::record::{JsonOutcome, MessagePlace, PipelineRecord};
+use crate::record::PipelineRecord;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -37,7 +37,7 @@ impl Stage for LogQlStage {
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
         let derived = record.derived_fields();
         let read = |run: QueryRun<'_>, passes| {
-            let QueryRun { output, state, copied, loses_line, has_new_line, .. } = run;
+            let QueryRun { output, state, copied, removed, loses_line, .. } = run;
             let (metadata, is_complete) = fields(record, &output.fields, &mut context.names);
             let is_unchanged = std::ptr::eq(output.line.as_bytes(), record.record.line.as_bytes());
             let line = (!is_unchanged).then(|| share(&record.record.line, &output.line));
@@ -48,30 +48,33 @@ impl Stage for LogQlStage {
                 None if loses_line => Some("a template lacks the values of the line"),
                 None => (!is_complete).then_some("the extracted fields do not all fit in a record"),
             };
-            (line, metadata, labels(&record.labels, &output.fields), failure, (state, copied, has_new_line))
+            (line, metadata, labels(&record.labels, &output.fields), failure, (state, copied, removed))
         };
-        let Some((line, metadata, labels, failure, notes)) = self.0.run(record, read) else { return Verdict::Drop };
-        let (state, mut copied, has_new_line) = notes;
-        let has_left_line = has_new_line && state.json != JsonOutcome::Complete && state.message != MessagePlace::Line;
+        let Some((line, metadata, labels, failure, notes)) = self.0.run(record, record.parsed, read) else {
+            return Verdict::Drop;
+        };
+        let (state, mut copied, mut removed) = notes;
         record.parsed = state;
         record.copied.append(&mut copied);
         // Such names may be equal on Loki's routes.
         record.has_new_names |= metadata.iter().any(|(name, _)| !name.as_bytes().is_ascii());
         let output = Record { timestamp: record.record.timestamp, line: record.record.line.clone(), metadata };
+        record.record.metadata.append(&mut removed);
         record.earlier.push((record.labels.clone(), std::mem::replace(&mut record.record, output)));
         record.failure = failure;
         let is_rewritten = line.is_some();
         if let Some(line) = line {
             record.record.line = line;
-            if has_left_line && record.message_key.take().is_some() {
-                record.record.metadata.retain(|(name, _)| name.as_bytes() != MESSAGE_FIELD.as_bytes());
-            }
         }
         self.restore_derived(record, derived, is_rewritten);
         if let Some(labels) = labels {
             record.relabel(labels.iter());
         }
         Verdict::Keep
+    }
+
+    fn query(&self) -> Option<&RecordQuery> {
+        Some(&self.0)
     }
 }
 
@@ -81,7 +84,8 @@ impl LogQlStage {
         derived.retain(|field @ (name, _)| {
             // A query with a parser has not seen them.
             if self.0.has_parser {
-                record.field_index(name.as_str()).is_none() && !self.0.removes(name.as_str())
+                record.field_index(name.as_str()).is_none()
+                    && !self.0.steps.iter().any(|step| step.may_remove(name.as_str()))
             } else {
                 record.record.metadata.contains(field)
             }

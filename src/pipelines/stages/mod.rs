@@ -17,7 +17,8 @@ use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
 use self::query::{Passes, RecordQuery, UNKNOWN};
-use crate::record::{JsonOutcome, PipelineRecord};
+pub(crate) use self::split::StreamQueries;
+use crate::record::{JsonOutcome, LineKind, ParseState, PipelineRecord};
 
 const REDACT: &str = "redact";
 const DROP: &str = "drop";
@@ -48,6 +49,11 @@ trait Stage: Send + Sync + 'static {
         Self: Sized;
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict;
+
+    /// Returns the query whose result it stores.
+    fn query(&self) -> Option<&RecordQuery> {
+        None
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,18 +158,19 @@ impl ConditionalStage {
         if !context.selected.get(&record.labels, || query.selects(&record.labels)) {
             return false;
         }
-        let (json, may_drop) = (record.parsed.json, [DROP, SAMPLE].contains(&self.kind));
+        let (mut state, may_drop) = (record.parsed, [DROP, SAMPLE].contains(&self.kind));
         // The failure of an earlier `| json` is no reason to skip a stage that keeps the record, and may mask it.
-        if json == JsonOutcome::Failed && !may_drop && !self.is_redaction() {
-            record.parsed.json = JsonOutcome::Complete;
+        if state.json == JsonOutcome::Failed && !may_drop && !self.is_redaction() {
+            state.json = JsonOutcome::Complete;
         }
-        let mut passes = query.passes(record);
-        record.parsed.json = json;
+        let mut passes = query.passes(record, state);
         // A line with fields may still be plain text, so a redaction also runs if it matches as that.
-        if passes == Passes::No && self.is_redaction() && query.reads_as_split(record) {
-            record.may_be_split = false;
-            passes = if query.passes(record) == Passes::Yes { Passes::Yes } else { passes };
-            record.may_be_split = true;
+        if passes == Passes::No
+            && self.is_redaction()
+            && state.line != LineKind::Whole
+            && query.passes(record, ParseState { line: LineKind::Whole, ..state }) == Passes::Yes
+        {
+            passes = Passes::Yes;
         }
         record.failure = (passes == Passes::Unknown).then_some(UNKNOWN);
         passes == Passes::Yes || passes == Passes::Unknown && self.is_redaction()

@@ -10,9 +10,9 @@ use millpond_query::parser::parse;
 use millpond_query::pipeline::{ERROR, LogPipeline, PipelineErrorKind, PipelineInput, writes_line};
 use millpond_query::search::needs_unicode;
 
-use super::split::{WRAPPER_KEY, is_document, role_of_label};
+use super::split::role_of_label;
 use super::steps::{QueryRun, Step, StepKind};
-use crate::record::{JsonOutcome, MessagePlace, PipelineRecord};
+use crate::record::{JsonOutcome, ParseState, PipelineRecord};
 
 /// A log query whose selector is optional.
 pub(super) struct RecordQuery {
@@ -20,7 +20,7 @@ pub(super) struct RecordQuery {
     /// The line filters that see the line as it comes.
     leading: LogPipeline,
     /// The other stages.
-    steps: Vec<Step>,
+    pub(super) steps: Vec<Step>,
     /// Whether a filter says what to do with errors.
     handles_errors: bool,
     /// Whether a stage may extract labels, which the fields of an access log would shadow.
@@ -88,9 +88,6 @@ impl RecordQuery {
                 steps.push(Step::new(&stage, at == first).map_err(reason)?);
             }
         }
-        let readers = steps.iter().filter(|step| step.is_parser() || step.is_formatter());
-        let unwraps = readers.flat_map(|step| &step.names).any(|name| name == WRAPPER_KEY);
-        steps.iter_mut().for_each(|step| step.unwraps = unwraps);
         let handles_errors = filtered_names(&steps).any(|name| name == ERROR);
         Ok(Self {
             selector,
@@ -101,12 +98,6 @@ impl RecordQuery {
         })
     }
 
-    /// Returns true if a `drop` names the label, or a `keep` does not.
-    pub(super) fn removes(&self, label: &str) -> bool {
-        let mut steps = self.steps.iter().filter(|step| matches!(step.kind, StepKind::Drop | StepKind::Keep));
-        steps.any(|step| step.names.iter().any(|name| name == label) == (step.kind == StepKind::Drop))
-    }
-
     pub(super) fn has_selector(&self) -> bool {
         self.selector.is_some()
     }
@@ -115,37 +106,35 @@ impl RecordQuery {
         self.selector.as_ref().is_none_or(|selector| selector.matches(labels))
     }
 
-    pub(super) fn passes(&self, record: &PipelineRecord) -> Passes {
+    pub(super) fn passes(&self, record: &PipelineRecord, state: ParseState) -> Passes {
         if self.steps.is_empty() {
             let matches = self.leading.leading_line_filters().matches(record.record.line.as_bytes());
             return if matches { Passes::Yes } else { Passes::No };
         }
-        self.run(record, |_, passes| passes).unwrap_or(Passes::No)
-    }
-
-    /// Returns true if a leading `| json` reads the record's fields instead of its line.
-    pub(super) fn reads_as_split(&self, record: &PipelineRecord) -> bool {
-        let has_json = self.steps.iter().any(|step| step.kind == StepKind::LeadingJson);
-        has_json && record.may_be_split && !is_document(record.record.line.as_str())
+        self.run(record, state, |_, passes| passes).unwrap_or(Passes::No)
     }
 
     /// Passes the finished run to `read`, unless a filter certainly drops the record.
-    pub(super) fn run<T>(&self, sent: &PipelineRecord, read: impl FnOnce(QueryRun<'_>, Passes) -> T) -> Option<T> {
-        let PipelineRecord { labels, record, parsed, .. } = sent;
+    pub(super) fn run<T>(
+        &self,
+        sent: &PipelineRecord,
+        state: ParseState,
+        read: impl FnOnce(QueryRun<'_>, Passes) -> T,
+    ) -> Option<T> {
+        let PipelineRecord { labels, record, .. } = sent;
         self.leading.leading_line_filters().matches(record.line.as_bytes()).then_some(())?;
         let hidden = if self.has_parser { sent.derived_fields() } else { Vec::new() };
-        let is_message = |name| matches!(&parsed.message, MessagePlace::Field(place) if place == name);
-        let fields = record.metadata.iter().filter(|field| !hidden.contains(field) && !is_message(&field.0));
+        let fields = record.metadata.iter().filter(|field| !hidden.contains(field));
         let metadata: Vec<_> = fields.map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let input =
             PipelineInput { timestamp: record.timestamp, line: record.line.as_str(), labels, metadata: &metadata };
-        let mut run = QueryRun::new(sent, input);
+        let mut run = QueryRun::new(sent, input, state);
         let failed = self.steps.iter().position(|step| !run.step(step));
-        let is_in_doubt = self.is_in_doubt(sent, &run, failed);
+        let is_in_doubt = self.is_in_doubt(sent, state, &run, failed);
         if failed.is_some() {
             is_in_doubt.then_some(())?;
             // The other stages may remove secrets from the record, which is now kept.
-            run = QueryRun::new(sent, input);
+            run = QueryRun::new(sent, input, state);
             self.steps.iter().filter(|step| step.kind != StepKind::Filter).all(|step| run.step(step));
         }
         run.finish();
@@ -153,11 +142,17 @@ impl RecordQuery {
     }
 
     /// Returns true if a filter needs a value that the record may have had. `failed` is the step that it did not pass.
-    fn is_in_doubt(&self, record: &PipelineRecord, run: &QueryRun<'_>, failed: Option<usize>) -> bool {
+    fn is_in_doubt(
+        &self,
+        record: &PipelineRecord,
+        before: ParseState,
+        run: &QueryRun<'_>,
+        failed: Option<usize>,
+    ) -> bool {
         let (fields, json) = (&run.output.fields, run.state.json);
         let error = fields.error().filter(|_| !self.handles_errors);
         // A filter before the first parser reads what the record came with, and one after the failed step does not matter.
-        let is_complete = record.parsed.json == JsonOutcome::Complete;
+        let is_complete = before.json == JsonOutcome::Complete;
         let start = self.steps.iter().take_while(|step| is_complete && step.kind == StepKind::Filter).count();
         let end = failed.map_or(self.steps.len(), |at| at + 1);
         let names = || filtered_names(&self.steps[start.min(end)..end]);
@@ -174,7 +169,7 @@ impl RecordQuery {
                 matches!(role_of_label(name), MemberRole::Time(_))
                     || name.strip_prefix("labels_").is_some_and(|label| record.labels.get(label).is_some())
             };
-            json == JsonOutcome::Split && is_moved() || run.may_be_document(name)
+            json == JsonOutcome::Split && is_moved() || run.may_be_in_message(name)
         })
     }
 }

@@ -1,16 +1,24 @@
 //! What `| json` needs to know of a record that its sender has already split into a message and fields.
 
-use millpond_base::label::sent_name;
+use std::borrow::Cow;
+
+use millpond_base::label::{Labels, field_name, sent_name};
 use millpond_base::level::LEVEL_FIELD;
 use millpond_base::limits::JSON_DEPTH_MAX;
-use millpond_decode::normalize::{MemberRole, is_vague_message_key, role};
+use millpond_base::record::SharedText;
+use millpond_decode::normalize::{MemberRole, role};
 use millpond_query::pipeline::PipelineInput;
+use serde::Deserialize as _;
 use serde_json::{Map, Value};
+
+use super::ConditionalStage;
+use super::steps::{Step, StepKind};
+use crate::record::{LineKind, MessageName, PipelineRecord};
 
 /// The member in which container runtimes wrap a line, which is often JSON itself.
 pub(super) const WRAPPER_KEY: &str = "log";
-/// The usual names of a message.
-pub(super) const MESSAGE_KEYS: [&str; 3] = ["message", "msg", WRAPPER_KEY];
+/// The names that can become the line, but are often data beside a message.
+const VAGUE_KEYS: [&str; 4] = ["body", "event", "line", "text"];
 /// The fields that a line of plain text may have too.
 const ADDED_FIELDS: [&str; 8] =
     [LEVEL_FIELD, "severity", "facility", "stream", "pod", "node_name", "container_id", "file_path"];
@@ -20,12 +28,103 @@ pub(super) fn is_document(line: &str) -> bool {
     line.trim_start().strip_prefix('{').is_some_and(|rest| rest.trim_start().starts_with(['"', '}']))
 }
 
-/// Returns true if the line may have been the member `name`. Most records do not say which it was.
-pub(super) fn may_name_message(name: &str, known_key: Option<&str>) -> bool {
-    match known_key {
-        Some(key) => name == key || MESSAGE_KEYS.contains(&name),
-        None => matches!(role_of_label(name), MemberRole::Text(_)) && !is_vague_message_key(name.as_bytes()),
+/// The queries that run on the records of one stream.
+pub(crate) struct StreamQueries<'p> {
+    /// The steps of `logql` stages, in order.
+    stored: Vec<&'p Step>,
+    /// The names that those steps and the conditions read.
+    read: Vec<&'p str>,
+    /// The names that the steps use and that a message may have, the likeliest first.
+    candidates: Vec<&'p str>,
+}
+
+impl<'p> StreamQueries<'p> {
+    pub(crate) fn new(stages: &'p [ConditionalStage], labels: &Labels) -> Self {
+        let (mut stored, mut conditions) = (Vec::new(), Vec::new());
+        for stage in stages.iter().filter(|stage| stage.condition.iter().all(|query| query.selects(labels))) {
+            stored.extend(stage.stage.query().iter().flat_map(|query| &query.steps));
+            conditions.extend(stage.condition.iter().flat_map(|query| &query.steps));
+        }
+        let names = |are_dropped: bool| {
+            let steps =
+                stored.iter().chain(&conditions).filter(move |step| (step.kind == StepKind::Drop) == are_dropped);
+            steps.flat_map(|step: &&'p Step| &step.names).map(String::as_str)
+        };
+        let read: Vec<_> = names(false).collect();
+        // To drop a rarer synonym is no reason to lose the message.
+        let dropped = names(true).filter(|name| role_of_label(name) == MemberRole::Text(0));
+        let candidates = read.iter().copied().filter(|name| may_name_message(name)).chain(dropped).collect();
+        Self { stored, read, candidates }
     }
+
+    /// Decides what the line of a record is, whose sender splits documents.
+    pub(crate) fn recognize(&self, record: &mut PipelineRecord) {
+        if record.message.as_ref().is_some_and(|name| name.key.is_empty()) {
+            return;
+        }
+        let mut name = record.message.take().unwrap_or_else(|| self.guess(record));
+        if let Cow::Owned(label) = field_name(name.key.as_str()) {
+            name.label = label.into();
+        }
+        if record.value(name.label.as_str()).is_some() {
+            name.label = format!("{}_extracted", name.label.as_str()).into();
+        }
+        let line = record.record.line.as_str();
+        let is_wrapped =
+            is_document(line) && (!name.is_guessed || is_of_container(record)) && self.unwraps(&name, line);
+        record.parsed.line = if is_wrapped { LineKind::Wrapped } else { LineKind::Message };
+        if name.is_guessed && !(self.stored.is_empty() && self.read.is_empty()) {
+            record.find_derived();
+        }
+        record.message = Some(name);
+    }
+
+    /// Earlier releases of `send` and the agent do not name the message, and neither do protocols with one of their own.
+    fn guess(&self, record: &PipelineRecord) -> MessageName {
+        let is_free = |name: &&str| {
+            let is_parent = || record.record.metadata.iter().any(|(field, _)| is_inside(field.as_str(), name));
+            record.value(name).is_none() && !is_parent()
+        };
+        let key = if self.candidates.contains(&WRAPPER_KEY) && is_of_container(record) {
+            SharedText::from_static(WRAPPER_KEY)
+        } else {
+            self.candidates.iter().copied().find(is_free).map_or(SharedText::from_static("message"), Into::into)
+        };
+        MessageName { label: key.clone(), key, is_guessed: true }
+    }
+
+    /// Returns true if the queries were written for the outer document: they make its message the line and parse that, or they read the
+    /// message and none of its members.
+    fn unwraps(&self, name: &MessageName, line: &str) -> bool {
+        if !self.read.iter().any(|read| name.is(read)) {
+            return false;
+        }
+        let is_template = |step: &Step| step.kind == StepKind::NewLine && step.names.iter().any(|read| name.is(read));
+        if self.stored.iter().skip_while(|step| !is_template(step)).any(|step| step.is_json) {
+            return true;
+        }
+        let is_read = |key: &String| {
+            let label = field_name(key);
+            self.read.iter().any(|read| read == key || *read == label || is_inside(read, &label))
+        };
+        // Like `| json`, this ignores text after the document.
+        let members = Map::deserialize(&mut serde_json::Deserializer::from_str(line));
+        members.is_ok_and(|members| !members.keys().any(is_read))
+    }
+}
+
+fn is_of_container(record: &PipelineRecord) -> bool {
+    ["stream", "source"].iter().any(|name| matches!(record.value(name), Some("stdout" | "stderr")))
+}
+
+/// Returns true if `name` is that of a field, label or JSON path inside the member `parent`.
+pub(super) fn is_inside(name: &str, parent: &str) -> bool {
+    name.strip_prefix(parent).is_some_and(|rest| rest.starts_with(['.', '_', '[']))
+}
+
+/// Returns true if a line whose sender has not named it may have been the member `name`.
+pub(super) fn may_name_message(name: &str) -> bool {
+    matches!(role_of_label(name), MemberRole::Text(_)) && !VAGUE_KEYS.iter().any(|key| name.eq_ignore_ascii_case(key))
 }
 
 /// Returns the role of the member that LogQL spells as `name`, as `_timestamp` for `@timestamp` or `t__date` for MongoDB's `t.$date`.
@@ -47,7 +146,7 @@ pub(super) fn has_members(input: &PipelineInput<'_>) -> bool {
 }
 
 /// Rebuilds the document. A name with dots may have been one key or several, so it becomes both.
-pub(super) fn document<'a>(input: &PipelineInput<'a>, message_keys: impl Iterator<Item = &'a str>) -> Value {
+pub(super) fn document(input: &PipelineInput<'_>, message_key: Option<&str>) -> Value {
     let mut document = Map::new();
     for (name, text) in input.metadata.iter().copied().chain(input.labels.iter()) {
         let name = sent_name(name);
@@ -65,6 +164,6 @@ pub(super) fn document<'a>(input: &PipelineInput<'a>, message_keys: impl Iterato
         }
         document.entry(name).or_insert(value);
     }
-    message_keys.for_each(|key| drop(document.insert(key.to_owned(), input.line.into())));
+    document.extend(message_key.map(|key| (key.to_owned(), input.line.into())));
     document.into()
 }

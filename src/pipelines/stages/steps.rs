@@ -3,17 +3,16 @@
 use std::borrow::Cow;
 
 use millpond_base::label::Spelling;
-use millpond_base::record::SharedText;
 use millpond_decode::normalize::TextPairs;
 use millpond_query::QueryError;
 use millpond_query::ast::{DropKeepSelector, PipelineStage};
 use millpond_query::pipeline::{
-    LabelOrigin, LogPipeline, PipelineErrorKind, PipelineInput, ProcessedRecord, formatted_names,
+    ERROR, ERROR_DETAILS, LabelOrigin, LogPipeline, PipelineErrorKind, PipelineInput, ProcessedRecord, formatted_names,
 };
 
 use super::query::compile;
-use super::split::{MESSAGE_KEYS, WRAPPER_KEY, document, has_members, is_added, is_document, may_name_message};
-use crate::record::{JsonOutcome, MessagePlace, ParseState, PipelineRecord};
+use super::split::{WRAPPER_KEY, document, has_members, is_added, is_document, is_inside, may_name_message};
+use crate::record::{JsonOutcome, LineKind, MessageName, MessagePlace, ParseState, PipelineRecord};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StepKind {
@@ -38,8 +37,9 @@ pub(super) struct Step {
     pub(super) names: Vec<String>,
     /// The labels that `label_format` sets, or that a parser gives to those keys.
     targets: Vec<String>,
-    /// Whether the query extracts or formats the member [`WRAPPER_KEY`].
-    pub(super) unwraps: bool,
+    pub(super) is_json: bool,
+    /// Whether it gives names to parts of a line that does not name them.
+    captures: bool,
 }
 
 impl Step {
@@ -76,11 +76,19 @@ impl Step {
             PipelineStage::Drop(_) => StepKind::Drop,
             PipelineStage::Keep(_) => StepKind::Keep,
         };
-        Ok(Self { kind, pipeline, names, targets, unwraps: false })
+        let is_json = matches!(stage, PipelineStage::Json(_));
+        let captures = matches!(stage, PipelineStage::Pattern(_) | PipelineStage::Regexp(_));
+        Ok(Self { kind, pipeline, names, targets, is_json, captures })
     }
 
     pub(super) fn is_parser(&self) -> bool {
         matches!(self.kind, StepKind::LeadingJson | StepKind::Parser)
+    }
+
+    /// Returns true if this is a `drop` that names the label, or a `keep` that does not.
+    pub(super) fn may_remove(&self, label: &str) -> bool {
+        matches!(self.kind, StepKind::Drop | StepKind::Keep)
+            && self.names.iter().any(|name| name == label) == (self.kind == StepKind::Drop)
     }
 
     pub(super) fn is_formatter(&self) -> bool {
@@ -96,39 +104,39 @@ pub(super) struct QueryRun<'a> {
     pub(super) state: ParseState,
     /// The values that the steps have copied, under the names by which they read them.
     pub(super) copied: TextPairs,
+    /// The labels that a step has removed after a parser has captured parts of the line.
+    pub(super) removed: TextPairs,
+    has_captures: bool,
     /// Set if `| json` has taken the fields for the members.
     pub(super) is_split: bool,
     /// Set if a template was skipped, because it lacked the values of the line.
     pub(super) loses_line: bool,
-    /// Set if the line is no longer the member that it was.
-    pub(super) has_new_line: bool,
-    message: Option<Cow<'a, str>>,
-    /// The labels that hold `message`, because a step has asked for them.
-    aliases: Vec<&'a str>,
+    /// The label and the value of the message, once `| json` has extracted it.
+    message: Option<(&'a str, Cow<'a, str>)>,
 }
 
 impl<'a> QueryRun<'a> {
-    /// `input` must lack the field of the message.
-    pub(super) fn new(record: &'a PipelineRecord, input: PipelineInput<'a>) -> Self {
-        let message = match &record.parsed.message {
-            MessagePlace::Nowhere => None,
-            MessagePlace::Line => Some(input.line),
-            MessagePlace::Field(name) => {
-                record.field_index(name.as_str()).map(|at| record.record.metadata[at].1.as_str())
-            }
-        };
-        Self {
+    pub(super) fn new(record: &'a PipelineRecord, input: PipelineInput<'a>, state: ParseState) -> Self {
+        let mut run = Self {
             record,
             input,
             output: ProcessedRecord::new(&input, Spelling::Unicode),
-            state: record.parsed.clone(),
+            state,
             copied: Vec::new(),
+            removed: Vec::new(),
+            has_captures: false,
             is_split: false,
             loses_line: false,
-            has_new_line: false,
-            message: message.map(Cow::Borrowed),
-            aliases: Vec::new(),
+            message: None,
+        };
+        match (state.message, &record.message) {
+            (MessagePlace::Line, Some(name)) => run.extract_message(name.label.as_str()),
+            (MessagePlace::Field, Some(MessageName { label, .. })) => {
+                run.message = record.value(label.as_str()).map(|value| (label.as_str(), value.into()));
+            }
+            (MessagePlace::Nowhere, _) | (_, None) => {}
         }
+        run
     }
 
     /// Returns false if a filter drops the record.
@@ -137,7 +145,6 @@ impl<'a> QueryRun<'a> {
             self.parse(step);
             return true;
         }
-        self.name_message(step);
         if step.is_formatter() {
             step.names.iter().for_each(|name| self.note_copy(name, name));
         }
@@ -147,72 +154,54 @@ impl<'a> QueryRun<'a> {
                 self.loses_line = true;
                 return true;
             }
-            (self.state.has_matched, self.has_new_line) = (None, true);
-            let is_wrapper = |name: &&String| {
-                self.aliases.contains(&name.as_str())
-                    && (*name == WRAPPER_KEY && self.is_of_container()
-                        || self.message.as_deref().is_some_and(is_document))
-            };
-            if let Some(name) = step.names.iter().find(is_wrapper) {
-                self.state.wrapper_name = Some(name.as_str().into());
+            self.state.has_matched = None;
+            if self.state.line.is_message() {
+                self.state.line = LineKind::Formatted;
             }
         }
-        let free: Vec<_> = step.targets.iter().filter(|target| self.may_be_message(target)).collect();
-        let edits_message = step.kind == StepKind::LineEdit && self.message.as_ref() == Some(&self.output.line);
+        if self.has_captures && matches!(step.kind, StepKind::Drop | StepKind::Keep) {
+            let parsed = self.output.fields.with_origin(LabelOrigin::Parsed);
+            let removed = parsed.filter(|(name, _)| step.may_remove(name));
+            self.removed.extend(removed.map(|(name, value)| (name.into(), value.into())));
+        }
+        // A mask for the line must not leave its text in the label.
+        let edited = self.message_label().filter(|label| step.kind == StepKind::LineEdit && self.is_line(label));
         let passes = step.pipeline.leading_line_filters().matches(self.output.line.as_bytes())
             && step.pipeline.process(self.input.timestamp, &mut self.output);
-        if edits_message {
-            self.set_message(self.output.line.clone());
-        }
-        // A new value for a label that the step has not read may replace the message, or stand beside it.
-        for target in free.into_iter().filter(|target| self.output.fields.get(target).is_some()) {
-            self.state.dropped_names.push(target.as_str().into());
-            self.state.is_message_dropped = true;
-        }
-        self.follow_aliases(step);
+        edited.into_iter().for_each(|label| self.extract_message(label));
         passes
     }
 
-    /// Applies to the message what a step has done to one of its labels.
-    fn follow_aliases(&mut self, step: &Step) {
-        let fields = &self.output.fields;
-        for alias in self.aliases.extract_if(.., |alias| fields.get(alias).is_none()) {
-            self.state.dropped_names.push(alias.into());
-            self.state.is_message_dropped = true;
-        }
-        let mut values = self.aliases.iter().filter_map(|alias| fields.get(alias));
-        if let Some(changed) = values.find(|value| Some(*value) != self.message.as_deref()) {
-            self.set_message(changed.to_owned().into());
-        }
-        if step.kind == StepKind::Keep && self.aliases.is_empty() {
-            self.message = None;
-        }
+    fn extract_message(&mut self, label: &'a str) {
+        self.output.fields.set(label, self.output.line.clone(), LabelOrigin::Parsed);
+        self.message = Some((label, self.output.line.clone()));
     }
 
-    fn set_message(&mut self, message: Cow<'a, str>) {
-        self.aliases.iter().for_each(|alias| self.output.fields.set(*alias, message.clone(), LabelOrigin::Parsed));
-        self.message = Some(message);
+    /// Returns the label of the message, unless a step has removed it or given it another value.
+    fn message_label(&self) -> Option<&'a str> {
+        let (label, message) = self.message.as_ref()?;
+        (self.output.fields.get(label) == Some(message)).then_some(label)
     }
 
-    /// Returns true if `name` may be the member that the line was, although the line has been parsed as a document.
-    pub(super) fn may_be_document(&self, name: &str) -> bool {
-        self.may_be_message(name) && self.message.as_ref().is_some_and(|message| is_document(message))
+    fn is_line(&self, label: &str) -> bool {
+        self.output.fields.get(label) == Some(&self.output.line)
     }
 
-    fn is_of_container(&self) -> bool {
-        ["stream", "source"].iter().any(|name| matches!(self.value(name), Some("stdout" | "stderr")))
+    /// Returns the name of the line, while that is the message of a split record.
+    fn line_name(&self) -> Option<&'a MessageName> {
+        self.record.message.as_ref().filter(|_| self.state.line.is_message())
+    }
+
+    /// Returns true if `| json` might have extracted the missing label `name` from the message, had it not become the line.
+    pub(super) fn may_be_in_message(&self, name: &str) -> bool {
+        self.line_name().filter(|_| self.state.has_matched.is_some()).is_some_and(|own| {
+            own.is_guessed && !own.is(name) && may_name_message(name)
+                || is_document(&self.output.line) && (own.is(name) || is_inside(name, own.label.as_str()))
+        })
     }
 
     fn value(&self, name: &str) -> Option<&str> {
         self.output.fields.get(name).filter(|value| !value.is_empty())
-    }
-
-    fn may_be_message(&self, name: &str) -> bool {
-        let is_inside = |field: &str| field.strip_prefix(name).is_some_and(|rest| rest.starts_with('.'));
-        may_name_message(name, self.record.message_key.as_ref().map(SharedText::as_str))
-            && self.state.wrapper_name.as_ref().is_none_or(|wrapper| wrapper.as_str() == name)
-            && self.value(name).is_none()
-            && (self.is_of_container() || !self.input.metadata.iter().any(|(field, _)| is_inside(field)))
     }
 
     fn note_copy(&mut self, source: &str, label: &str) {
@@ -220,34 +209,14 @@ impl<'a> QueryRun<'a> {
     }
 
     fn parse(&mut self, step: &'a Step) {
-        let extracted = |output: &ProcessedRecord<'_>| {
-            output
-                .fields
-                .with_origin(LabelOrigin::Parsed)
-                .filter(|(name, value)| !value.is_empty() && !name.starts_with("__"))
-                .count()
-        };
-        let may_be_split = step.kind == StepKind::LeadingJson && self.record.may_be_split;
-        let is_wrapped = step.unwraps && self.is_of_container();
-        let is_split = may_be_split && (is_wrapped || !is_document(&self.output.line));
-        let is_with_members = may_be_split && (is_wrapped || has_members(&self.input));
-        if is_with_members {
-            self.state.json = JsonOutcome::Split;
-        } else if is_split || self.state.json == JsonOutcome::Failed {
-            self.state.json = if is_split { JsonOutcome::Failed } else { JsonOutcome::Complete };
-        }
-        if may_be_split && step.names.is_empty() && self.message.is_none() {
-            self.message = Some(self.output.line.clone());
-        }
-        let has_matched = if is_split {
-            self.is_split = true;
-            self.extract_from_fields(step);
-            // With named keys, the message is in no field.
-            is_with_members && step.names.is_empty()
+        self.has_captures |= step.captures;
+        let has_matched = if step.kind == StepKind::LeadingJson && self.state.line != LineKind::Whole {
+            self.parse_split(step)
         } else {
-            let before = extracted(&self.output);
-            step.pipeline.process(self.input.timestamp, &mut self.output);
-            extracted(&self.output) > before
+            if self.state.json == JsonOutcome::Failed {
+                self.state.json = JsonOutcome::Complete;
+            }
+            self.parse_line(step)
         };
         self.state.has_matched = Some(has_matched || self.state.has_matched == Some(true));
         for (key, label) in step.names.iter().zip(&step.targets).filter(|(key, label)| key != label) {
@@ -255,45 +224,58 @@ impl<'a> QueryRun<'a> {
         }
     }
 
-    fn extract_from_fields(&mut self, step: &Step) {
-        if step.names.is_empty() {
-            return;
+    /// Returns true if the parser has extracted a value.
+    fn parse_line(&mut self, step: &'a Step) -> bool {
+        let is_value = |(name, value): &(&str, &str)| !value.is_empty() && !name.starts_with("__");
+        let before = self.output.fields.with_origin(LabelOrigin::Parsed).filter(is_value).count();
+        step.pipeline.process(self.input.timestamp, &mut self.output);
+        self.output.fields.with_origin(LabelOrigin::Parsed).filter(is_value).nth(before).is_some()
+    }
+
+    /// Like [`Self::parse_line`], for a leading `| json` on a record whose members may be in its fields.
+    fn parse_split(&mut self, step: &'a Step) -> bool {
+        let (name, is_wrapped) = (self.line_name(), self.state.line == LineKind::Wrapped);
+        let named = name.filter(|name| !name.is_guessed || name.is(WRAPPER_KEY));
+        // A container's plain text, such as a panic, lacks the members that its other lines have.
+        let is_document_of_fields =
+            is_wrapped || has_members(&self.input) || named.is_some_and(|name| !name.is(WRAPPER_KEY));
+        self.state.json = if is_document_of_fields { JsonOutcome::Split } else { JsonOutcome::Failed };
+        if !is_wrapped && is_document(&self.output.line) {
+            let has_matched = self.parse_line(step);
+            if named.is_none() || self.output.fields.error() != Some(PipelineErrorKind::Json.as_str()) {
+                self.state.json = if is_document_of_fields { JsonOutcome::Split } else { JsonOutcome::Complete };
+                return has_matched;
+            }
+            // The document was valid, although its message only starts like one.
+            [ERROR, ERROR_DETAILS].iter().for_each(|label| drop(self.output.fields.remove(label)));
+            self.state.json = JsonOutcome::Failed;
         }
-        let keys = step.names.iter().map(String::as_str).filter(|key| self.may_be_message(key));
-        let line = document(&PipelineInput { line: &self.output.line, ..self.input }, keys).to_string();
+        self.is_split = true;
+        if step.names.is_empty() {
+            let label = name.map(|name| name.label.as_str()).filter(|label| self.output.fields.get(label).is_none());
+            label.into_iter().for_each(|label| self.extract_message(label));
+            return self.state.json == JsonOutcome::Split;
+        }
+        let input = PipelineInput { line: &self.output.line, ..self.input };
+        let line = document(&input, name.map(|name| name.key.as_str())).to_string();
         let found = step.pipeline.run(&PipelineInput { line: &line, ..self.input });
         for (name, value) in found.iter().flat_map(|found| found.fields.with_origin(LabelOrigin::Parsed)) {
             self.output.fields.set(name.to_owned(), value.to_owned(), LabelOrigin::Parsed);
         }
-    }
-
-    /// Makes the message a label if the step asks for one by a name that it may have had.
-    fn name_message(&mut self, step: &'a Step) {
-        let Some(message) = self.message.clone() else { return };
-        // A line that is JSON is more often a whole document than a member of one.
-        let is_member = !is_document(&message) || step.is_formatter() && self.state.json == JsonOutcome::Split;
-        for name in step.names.iter().map(String::as_str) {
-            let is_free =
-                self.may_be_message(name) && self.state.dropped_names.iter().all(|dropped| dropped.as_str() != name);
-            // A template may name several for different senders, and must not get the message twice.
-            if is_free && (is_member || name == WRAPPER_KEY) && !(step.is_formatter() && self.names_alias(step)) {
-                self.output.fields.set(name, message.clone(), LabelOrigin::Parsed);
-                self.aliases.push(name);
-            }
-        }
-        self.state.is_message_dropped &= !(step.is_formatter() && self.names_alias(step));
-    }
-
-    fn names_alias(&self, step: &Step) -> bool {
-        step.names.iter().any(|name| self.aliases.contains(&name.as_str()))
+        // With named keys, the message may be in no field.
+        false
     }
 
     fn lacks_values(&self, template: &Step) -> bool {
         let names = || template.names.iter().map(String::as_str);
-        if self.names_alias(template)
-            || self.is_split && names().any(|name| MESSAGE_KEYS.contains(&name) && self.value(name).is_some())
-        {
+        if names().any(|name| self.value(name).is_some() && self.record.message.iter().any(|own| own.is(name))) {
             return false;
+        }
+        if self
+            .line_name()
+            .is_some_and(|own| !own.is_guessed && is_document(&self.output.line) && names().any(|name| own.is(name)))
+        {
+            return true;
         }
         let sent_labels = self.record.earlier.first().map_or(&self.record.labels, |(labels, _)| labels);
         let is_from_line =
@@ -309,22 +291,13 @@ impl<'a> QueryRun<'a> {
         if self.output.fields.error() == Some(PipelineErrorKind::Json.as_str()) {
             self.state.json = JsonOutcome::Failed;
         }
-        self.aliases.iter().for_each(|alias| drop(self.output.fields.remove(alias)));
-        self.state.message = MessagePlace::Nowhere;
-        let Some(message) = self.message.take() else { return };
-        let earlier = if let MessagePlace::Field(name) = &self.record.parsed.message { Some(name) } else { None };
-        let is_member = earlier.is_some()
-            || !self.aliases.is_empty()
-            || self.state.json == JsonOutcome::Split && !is_document(&message);
-        let known = earlier.or(self.record.message_key.as_ref()).map(SharedText::as_str);
-        let mut names = self.aliases.last().copied().into_iter().chain(known).chain(MESSAGE_KEYS);
-        self.state.message = match names.find(|name| self.output.fields.get(name).is_none()) {
-            _ if message == self.output.line => MessagePlace::Line,
-            Some(name) if is_member && !self.state.is_message_dropped => {
-                self.output.fields.set(name, message, LabelOrigin::Parsed);
-                MessagePlace::Field(name.into())
+        self.state.message = match self.message_label() {
+            Some(label) if self.is_line(label) => {
+                self.output.fields.remove(label);
+                MessagePlace::Line
             }
-            _ => MessagePlace::Nowhere,
+            Some(_) => MessagePlace::Field,
+            None => MessagePlace::Nowhere,
         };
     }
 }

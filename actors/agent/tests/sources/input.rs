@@ -18,7 +18,8 @@ fn an_object_becomes_labels_time_text_and_metadata() {
     let labels = vec![("host".into(), "a".into()), ("service_name".into(), "api".into())];
     let metadata = [("service", "api"), ("level", "50"), ("status", "200")];
     let metadata = metadata.map(|(name, value)| (name.into(), value.into())).into();
-    assert_eq!(got, [InputLogLine { labels, timestamp: Some(1_000_000_001_500_000_000), text: "hi".into(), metadata }]);
+    let (timestamp, message_key) = (Some(1_000_000_001_500_000_000), Some("message".into()));
+    assert_eq!(got, [InputLogLine { labels, timestamp, text: "hi".into(), message_key, metadata }]);
 }
 
 #[test]

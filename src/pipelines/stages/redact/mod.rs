@@ -225,7 +225,7 @@ impl RedactStage {
         let Some(keys) = &self.keys else { return };
         let line = record.record.line.as_bytes();
         let is_secret = |key: &SharedText| keys.is_in_name(key.as_bytes()) && !self.is_exempt(key.as_bytes());
-        spans.extend(record.message_key.as_ref().filter(|key| is_secret(key)).map(|_| 0..line.len()));
+        spans.extend(record.key_of_line().filter(|key| is_secret(key)).map(|_| 0..line.len()));
         let fields = record.record.metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         let labels = record.labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         for (_, value) in fields.chain(labels).filter(|(name, value)| {

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 
 use anyhow::Result;
 use millpond_core::label::sent_name;
+use millpond_core::normalize::take_message_key;
 use millpond_core::pipelines::{Pipeline, PipelineCounts, RunOptions};
 use millpond_core::record::StreamRecords;
 use millpond_core::time::to_rfc3339;
@@ -95,10 +96,11 @@ impl<W: Write> ChangeReport<W> {
     /// Tests a record, or reports why there is none.
     pub(super) fn add(&mut self, sample: Result<Sample, String>) -> Result<()> {
         self.summary.records += 1;
-        let tested = sample.and_then(|sample| {
+        let tested = sample.and_then(|mut sample| {
             let input = [StreamRecords { labels: sample.labels.clone(), records: vec![sample.record.clone()] }];
             let output =
                 self.pipeline.run(&input, &accepted_times(), self.options).map_err(|error| error.to_string())?;
+            take_message_key(&mut sample.record);
             Ok((sample, output))
         });
         match tested {

@@ -115,9 +115,12 @@ impl LogFileSamples {
         let labels = self.labels.iter().chain(&line.labels).chain(&self.defaults);
         let mut stream = PushStreamEncoder::new(selector(labels.map(|(name, value)| (name.as_str(), value.as_str()))));
         let metadata = line.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        stream.push(line.timestamp.unwrap_or(bounds.now), &line.text, metadata);
-        let (format, options) =
-            (RequestBodyFormat::LokiProtobuf, DecodeOptions { lenient: true, ..DecodeOptions::default() });
+        let message_key = line.message_key.as_ref().map(|key| key.as_str());
+        stream.push_split(line.timestamp.unwrap_or(bounds.now), &line.text, message_key, metadata);
+        let (format, options) = (
+            RequestBodyFormat::LokiProtobuf,
+            DecodeOptions { lenient: true, keeps_message_keys: true, ..DecodeOptions::default() },
+        );
         let body = decompress_body(format, ContentEncoding::Identity, encode([&stream]), &mut |_| true);
         let request = body.and_then(|body| decode(format, &body, &bounds, &options));
         let request = request.map_err(|error| format!("line {number}: {error}"))?;

@@ -188,7 +188,7 @@ impl SendBatchBuilder {
         let stream = self.streams.entry(text).or_insert_with_key(|labels| PushStreamEncoder::new(labels.as_str()));
         let before = stream.encoded_bytes();
         let metadata = line.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        stream.push(timestamp, &line.text, metadata);
+        stream.push_split(timestamp, &line.text, line.message_key.as_ref().map(|key| key.as_str()), metadata);
         self.encoded += stream.encoded_bytes() - before;
     }
 
