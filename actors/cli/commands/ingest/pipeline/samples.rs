@@ -15,7 +15,7 @@ use millpond_core::reader::{LogReader, RecordAtLine};
 use millpond_core::record::{Record, StreamRecords};
 
 use super::file::display_name;
-use crate::commands::ingest::send::default_labels;
+use crate::commands::ingest::send::{default_labels, sent_message_key};
 use crate::commands::read::records;
 use crate::commands::{now, selector};
 use crate::files::is_stdin;
@@ -115,7 +115,7 @@ impl LogFileSamples {
         let labels = self.labels.iter().chain(&line.labels).chain(&self.defaults);
         let mut stream = PushStreamEncoder::new(selector(labels.map(|(name, value)| (name.as_str(), value.as_str()))));
         let metadata = line.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        let message_key = line.message_key.as_ref().map(|key| key.as_str());
+        let message_key = sent_message_key(&line);
         stream.push_split(line.timestamp.unwrap_or(bounds.now), &line.text, message_key, metadata);
         let (format, options) = (
             RequestBodyFormat::LokiProtobuf,

@@ -54,6 +54,13 @@ pub(crate) fn default_labels(file: &Path) -> Vec<(String, String)> {
     defaults
 }
 
+/// Returns the key of the message only if a pipeline cannot guess it. The key is part of the body, so with it a node would not recognize
+/// a file that an earlier release has sent.
+pub(crate) fn sent_message_key(line: &InputLogLine) -> Option<&str> {
+    let key = line.message_key.as_ref()?.as_str();
+    ["body", "event", "line", "text"].iter().any(|vague| key.eq_ignore_ascii_case(vague)).then_some(key)
+}
+
 /// Collects the records of one input file into push request bodies.
 pub(super) struct SendBatchBuilder {
     name: String,
@@ -188,7 +195,7 @@ impl SendBatchBuilder {
         let stream = self.streams.entry(text).or_insert_with_key(|labels| PushStreamEncoder::new(labels.as_str()));
         let before = stream.encoded_bytes();
         let metadata = line.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        stream.push_split(timestamp, &line.text, line.message_key.as_ref().map(|key| key.as_str()), metadata);
+        stream.push_split(timestamp, &line.text, sent_message_key(line), metadata);
         self.encoded += stream.encoded_bytes() - before;
     }
 
@@ -270,5 +277,20 @@ mod tests {
         batcher.push(&InputLogLine { labels: brought, text: "x".into(), ..InputLogLine::default() });
         let streams: Vec<&str> = batcher.streams.keys().map(String::as_str).collect();
         assert_eq!(streams, [r#"{env="test",host="a",service_name="nginx"}"#]);
+    }
+
+    #[test]
+    fn a_usual_message_key_leaves_the_body_as_earlier_releases_sent_it() {
+        let body = |key: Option<&str>| {
+            let (parsing, files) = (ParseOptions::default(), SendInputFiles::default());
+            let mut batcher = SendBatchBuilder::new(Path::new("a.log"), &parsing, &[], files, mpsc::channel(1).0);
+            let (timestamp, message_key) = (Some(1), key.map(Into::into));
+            batcher.push(&InputLogLine { timestamp, message_key, text: "x".into(), ..InputLogLine::default() });
+            http::encode(batcher.streams.values())
+        };
+        for key in ["msg", "message", "log", ""] {
+            assert_eq!(body(Some(key)), body(None), "{key}");
+        }
+        assert_ne!(body(Some("body")), body(None));
     }
 }

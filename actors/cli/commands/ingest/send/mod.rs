@@ -32,8 +32,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-pub(crate) use self::batch::default_labels;
 use self::batch::{EncodedSendBatch, LINGER, SendBatchBuilder, UploaderMessage};
+pub(crate) use self::batch::{default_labels, sent_message_key};
 use self::key::SendInputFiles;
 use crate::commands::{TenantScopedNodesArgs, human_bytes, label_argument, now, pluralize};
 
