@@ -748,8 +748,8 @@ fn later_stages_treat_a_raw_and_a_split_record_alike_after_json() {
         (format!("{message}, {{kind='redact', match='| msg=`paid 7`', patterns=['7'], with='#'}}"), Some("paid #")),
     ] {
         let stages = format!("{}, {stages}", logql("| json"));
-        let outputs = [run(&stages, &[raw], &[]), run_split(&stages, "paid 7", &fields)];
-        assert_eq!(outputs.each_ref().map(only_line), [expected; 2], "{stages}");
+        let [named, guessed] = [&fields[..], &fields[..1]].map(|fields| run_split(&stages, "paid 7", fields));
+        assert_eq!([&run(&stages, &[raw], &[]), &named, &guessed].map(only_line), [expected; 3], "{stages}");
     }
 }
 
@@ -787,8 +787,10 @@ fn a_template_masks_a_split_record_and_leaves_no_copy_of_what_was_dropped() {
         (&["| json", "| line_format `{{.user}}`", "| keep user"], "ann | user=ann"),
     ] {
         let stages: Vec<_> = queries.iter().map(|query| format!("{{kind='logql', query='{query}'}}")).collect();
-        let shown = shown(&run_split(&stages.join(","), "pin 7", &[("user", "ann"), (MESSAGE_KEY, "msg")])).concat();
-        assert!(shown.ends_with(expected), "{queries:?}: {shown}");
+        let [named, guessed] = [&[("user", "ann"), (MESSAGE_KEY, "msg")][..], &[("user", "ann")]]
+            .map(|fields| shown(&run_split(&stages.join(","), "pin 7", fields)).concat());
+        assert!(named.ends_with(expected), "{queries:?}: {named}");
+        assert!(guessed.replace(" message=", " msg=").ends_with(expected), "{queries:?}: {guessed}");
     }
     let mask = "{kind='logql', query='| json'}, {kind='logql', match='| env!=`dev`', query='| line_format `{{ __line__ | trunc 3 }}`'}";
     assert_eq!(only_line(&run(mask, &["pin 7"], &[])), Some("pin"));

@@ -51,9 +51,18 @@ impl<'p> StreamQueries<'p> {
             steps.flat_map(|step: &&'p Step| &step.names).map(String::as_str)
         };
         let read: Vec<_> = names(false).collect();
-        // To drop a rarer synonym is no reason to lose the message.
-        let dropped = names(true).filter(|name| role_of_label(name) == MemberRole::Text(0));
-        let candidates = read.iter().copied().filter(|name| may_name_message(name)).chain(dropped).collect();
+        let is_overwritten = |name: &str| {
+            let mut before = stored.iter().take_while(|step| step.names.iter().all(|read| read != name));
+            before.any(|step| step.sets(name))
+        };
+        let (overwritten, mut intact): (Vec<_>, Vec<_>) =
+            read.iter().copied().filter(|name| may_name_message(name)).partition(|name| is_overwritten(name));
+        // A wrong guess only makes a filter keep the record, but a template would lack the message.
+        let formatted = || stored.iter().filter(|step| step.is_formatter()).flat_map(|step| &step.names);
+        intact.sort_by_key(|name| formatted().all(|read| read != name));
+        // To drop or overwrite a rarer synonym is no reason to lose the message.
+        let discarded = names(true).chain(overwritten).filter(|name| role_of_label(name) == MemberRole::Text(0));
+        let candidates = intact.into_iter().chain(discarded).collect();
         Self { stored, read, candidates }
     }
 

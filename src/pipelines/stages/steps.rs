@@ -91,6 +91,11 @@ impl Step {
             && self.names.iter().any(|name| name == label) == (self.kind == StepKind::Drop)
     }
 
+    /// Returns true if this is a `label_format` that sets the label.
+    pub(super) fn sets(&self, label: &str) -> bool {
+        self.kind == StepKind::LabelFormat && self.targets.iter().any(|target| target == label)
+    }
+
     pub(super) fn is_formatter(&self) -> bool {
         matches!(self.kind, StepKind::NewLine | StepKind::LineEdit | StepKind::LabelFormat)
     }
@@ -194,9 +199,11 @@ impl<'a> QueryRun<'a> {
 
     /// Returns true if `| json` might have extracted the missing label `name` from the message, had it not become the line.
     pub(super) fn may_be_in_message(&self, name: &str) -> bool {
-        self.line_name().filter(|_| self.state.has_matched.is_some()).is_some_and(|own| {
+        let is_parsed = self.state.has_matched.is_some() || self.state.json != JsonOutcome::Complete;
+        self.record.message.as_ref().filter(|_| is_parsed).is_some_and(|own| {
+            let is_unextracted = self.state.line.is_message() && is_document(&self.output.line);
             own.is_guessed && !own.is(name) && may_name_message(name)
-                || is_document(&self.output.line) && (own.is(name) || is_inside(name, own.label.as_str()))
+                || is_unextracted && (own.is(name) || is_inside(name, own.label.as_str()))
         })
     }
 
