@@ -46,6 +46,11 @@ static ROLES: KnownNames<MemberRole> = KnownNames::new(&[
     (MemberRole::Text(2), &["body", "event"]),
 ]);
 
+/// Returns true if a member with this name can become the line, although it is often data beside a message.
+pub fn is_vague_message_key(name: &str) -> bool {
+    ["body", "event", "line", "text"].iter().any(|vague| name.eq_ignore_ascii_case(vague))
+}
+
 #[inline]
 pub fn role(name: &[u8]) -> MemberRole {
     ROLES.get(name).unwrap_or(MemberRole::Other)

@@ -18,6 +18,7 @@ use toml::{Table, Value};
 
 use self::query::{Passes, RecordQuery, UNKNOWN};
 pub(crate) use self::split::StreamQueries;
+use self::steps::StepKind;
 use crate::record::{JsonOutcome, LineKind, ParseState, PipelineRecord};
 
 const REDACT: &str = "redact";
@@ -168,6 +169,7 @@ impl ConditionalStage {
         if passes == Passes::No
             && self.is_redaction()
             && state.line != LineKind::Whole
+            && query.steps.iter().any(|step| step.kind == StepKind::LeadingJson)
             && query.passes(record, ParseState { line: LineKind::Whole, ..state }) == Passes::Yes
         {
             passes = Passes::Yes;

@@ -6,7 +6,7 @@ use millpond_base::label::{Labels, field_name, sent_name};
 use millpond_base::level::LEVEL_FIELD;
 use millpond_base::limits::JSON_DEPTH_MAX;
 use millpond_base::record::SharedText;
-use millpond_decode::normalize::{MemberRole, role};
+use millpond_decode::normalize::{MemberRole, is_vague_message_key, role};
 use millpond_query::pipeline::PipelineInput;
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
@@ -17,8 +17,6 @@ use crate::record::{LineKind, MessageName, PipelineRecord};
 
 /// The member in which container runtimes wrap a line, which is often JSON itself.
 pub(super) const WRAPPER_KEY: &str = "log";
-/// The names that can become the line, but are often data beside a message.
-const VAGUE_KEYS: [&str; 4] = ["body", "event", "line", "text"];
 /// The fields that a line of plain text may have too.
 const ADDED_FIELDS: [&str; 8] =
     [LEVEL_FIELD, "severity", "facility", "stream", "pod", "node_name", "container_id", "file_path"];
@@ -88,7 +86,7 @@ impl<'p> StreamQueries<'p> {
         record.message = Some(name);
     }
 
-    /// Earlier releases of `send` and the agent do not name the message, and neither do protocols with one of their own.
+    /// `send` seldom names the message, and earlier agents and protocols with a message of their own never do.
     fn guess(&self, record: &PipelineRecord) -> MessageName {
         let is_free = |name: &&str| {
             let is_parent = || record.record.metadata.iter().any(|(field, _)| is_inside(field.as_str(), name));
@@ -133,7 +131,7 @@ pub(super) fn is_inside(name: &str, parent: &str) -> bool {
 
 /// Returns true if a line whose sender has not named it may have been the member `name`.
 pub(super) fn may_name_message(name: &str) -> bool {
-    matches!(role_of_label(name), MemberRole::Text(_)) && !VAGUE_KEYS.iter().any(|key| name.eq_ignore_ascii_case(key))
+    matches!(role_of_label(name), MemberRole::Text(_)) && !is_vague_message_key(name)
 }
 
 /// Returns the role of the member that LogQL spells as `name`, as `_timestamp` for `@timestamp` or `t__date` for MongoDB's `t.$date`.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use millpond_agent::input::{self, InputLogLine, ParseOptions};
 use millpond_client::http::{self, PushStreamEncoder};
-use millpond_core::normalize::RecordNormalizer;
+use millpond_core::normalize::{RecordNormalizer, is_vague_message_key};
 use millpond_core::reader::{LogReader, RecordAtLine};
 use tokio::sync::mpsc;
 
@@ -57,8 +57,7 @@ pub(crate) fn default_labels(file: &Path) -> Vec<(String, String)> {
 /// Returns the key of the message only if a pipeline cannot guess it. The key is part of the body, so with it a node would not recognize
 /// a file that an earlier release has sent.
 pub(crate) fn sent_message_key(line: &InputLogLine) -> Option<&str> {
-    let key = line.message_key.as_ref()?.as_str();
-    ["body", "event", "line", "text"].iter().any(|vague| key.eq_ignore_ascii_case(vague)).then_some(key)
+    line.message_key.as_ref().map(|key| key.as_str()).filter(|key| is_vague_message_key(key))
 }
 
 /// Collects the records of one input file into push request bodies.
