@@ -26,8 +26,8 @@ mod writer;
 
 use std::fmt;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -183,6 +183,15 @@ enum SegmentBody {
     Lost(Arc<str>),
 }
 
+/// What a lookup needs of every block. Readers keep it with the index, because any large scan would evict it from the frame cache.
+#[derive(Debug, Default)]
+pub struct BlockMemo {
+    /// The block's last eight bytes, or 0 until they are read.
+    pub ending: AtomicU64,
+    /// See `SealedBlockReader::whole_hex_ids_from`.
+    pub whole_hex_ids_from: OnceLock<u32>,
+}
+
 /// A segment open for reading, or a placeholder for an unreadable one. Cheap to clone. Only the index is kept in memory.
 #[derive(Clone, Debug)]
 pub struct Segment {
@@ -191,7 +200,7 @@ pub struct Segment {
     meta: SegmentMeta,
     streams: Arc<[Stream]>,
     blocks: Arc<[BlockIndexEntry]>,
-    endings: Arc<[AtomicU64]>,
+    memos: Arc<[BlockMemo]>,
 }
 
 impl Segment {
@@ -262,8 +271,8 @@ impl Segment {
         }
         let (streams, blocks) = decode_index(&index, at).ok_or_else(|| damaged("index"))?;
         let body = SegmentBody::Open(file);
-        let endings = blocks.iter().map(|_| AtomicU64::new(0)).collect();
-        Ok(Self { path: path.into(), body, meta: *meta, streams: streams.into(), blocks: blocks.into(), endings })
+        let memos = blocks.iter().map(|_| BlockMemo::default()).collect();
+        Ok(Self { path: path.into(), body, meta: *meta, streams: streams.into(), blocks: blocks.into(), memos })
     }
 
     /// Opens the segment with these offsets without a manifest, verifies all its checksums, and derives its metadata from the file.
@@ -304,8 +313,8 @@ impl Segment {
     pub fn lost(shard: ShardId, meta: &SegmentMeta, why: &str) -> Self {
         let block = BlockIndexEntry { summary: meta.summary(), position: 0, len: 0, sum: 0, streams: [].into() };
         let path = format!("{}/{}", shard_dir(shard), meta.name()).into();
-        let (body, endings) = (SegmentBody::Lost(why.into()), [AtomicU64::new(0)].into());
-        Self { path, body, meta: *meta, streams: [].into(), blocks: [block].into(), endings }
+        let (body, memos) = (SegmentBody::Lost(why.into()), [BlockMemo::default()].into());
+        Self { path, body, meta: *meta, streams: [].into(), blocks: [block].into(), memos }
     }
 
     /// Returns whether this is a placeholder for an unreadable segment.
@@ -342,9 +351,8 @@ impl Segment {
         &self.blocks
     }
 
-    /// Returns the place where readers remember the last eight bytes of a block. It is 0 at first.
-    pub fn ending_of(&self, block: usize) -> &AtomicU64 {
-        &self.endings[block]
+    pub fn memo_of(&self, block: usize) -> &BlockMemo {
+        &self.memos[block]
     }
 
     /// Returns the distinct streams of all blocks.
@@ -447,7 +455,7 @@ impl Segment {
     pub(crate) fn index_bytes(&self) -> usize {
         let blocks: usize =
             self.blocks.iter().map(|block| size_of_val(block) + size_of_val(&*block.streams) + 16).sum();
-        blocks + size_of_val(&*self.endings) + size_of_val(&*self.streams) + self.path.len()
+        blocks + size_of_val(&*self.memos) + size_of_val(&*self.streams) + self.path.len()
     }
 
     /// Returns whether the blocks cover exactly the offset range in the file's name.

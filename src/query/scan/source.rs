@@ -46,12 +46,15 @@ impl SegmentBlockRef {
         if is_expected { Ok(block) } else { Err(BlockError::Malformed { part: "summary" }) }
     }
 
-    /// See [`SealedBlockReader::whole_hex_ids_from`]. It is cached in place of a frame at the header's offset, so that later searches need
-    /// not open the block.
+    /// See [`SealedBlockReader::whole_hex_ids_from`]. Only the first call opens the block.
     pub(super) fn whole_hex_ids_from(&self) -> Result<usize, BlockError> {
-        let cached =
-            self.frame(0, &|| Ok(Bytes::copy_from_slice(&self.open()?.whole_hex_ids_from()?.to_le_bytes())))?;
-        Ok(cached.first_chunk().map_or(usize::MAX, |bytes| usize::from_le_bytes(*bytes)))
+        let known = &self.segment.memo_of(self.block).whole_hex_ids_from;
+        if let Some(from) = known.get() {
+            return Ok(*from as usize);
+        }
+        // These frames are not needed again.
+        let from = Self { frames: None, ..self.clone() }.open()?.whole_hex_ids_from()?;
+        Ok(*known.get_or_init(|| u32::try_from(from).unwrap_or(u32::MAX)) as usize)
     }
 
     /// Returns the read that downloads the block, if it is in the tier.
@@ -77,7 +80,7 @@ impl BlockReadAt for SegmentBlockRef {
 
     /// Every lookup in every block needs these bytes. If they are damaged, the checksum of a filter's bucket fails.
     fn read_ending(&self, end: usize, into: &mut [u8; 8]) -> Result<(), BlockError> {
-        let known = self.segment.ending_of(self.block);
+        let known = &self.segment.memo_of(self.block).ending;
         *into = known.load(Ordering::Relaxed).to_le_bytes();
         if *into == [0; 8] {
             self.read_at(end.saturating_sub(into.len()), into)?;
