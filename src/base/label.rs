@@ -106,6 +106,7 @@ pub fn label_name(key: &str) -> Cow<'_, str> {
 }
 
 /// Like [`label_name`], but keeps the characters of all languages. The label name of the result is that of `key`.
+#[inline]
 pub fn field_name(key: &str) -> Cow<'_, str> {
     name_with(key, is_field_name_char)
 }
@@ -120,15 +121,17 @@ pub fn is_field_name_char(character: char) -> bool {
 
 #[inline]
 fn name_with(key: &str, is_kept: impl Fn(char) -> bool) -> Cow<'_, str> {
-    if key.is_empty() || is_label_name(key) {
-        return Cow::Borrowed(key);
-    }
+    if key.is_empty() || is_label_name(key) { Cow::Borrowed(key) } else { Cow::Owned(respelled(key, is_kept)) }
+}
+
+#[inline(never)]
+fn respelled(key: &str, is_kept: impl Fn(char) -> bool) -> String {
     let mut name = String::with_capacity(key.len() + 1);
     if key.starts_with(|first: char| first.is_ascii_digit()) {
         name.push('_');
     }
     name.extend(key.chars().map(|character| if is_kept(character) { character } else { '_' }));
-    Cow::Owned(name)
+    name
 }
 
 /// Precedes the number that ingest appends to a stored field whose [`label_name`] is taken, but whose [`field_name`] is not.

@@ -29,10 +29,29 @@ pub struct SearchStrings {
 #[derive(Clone, Debug)]
 enum MultiStringSearcher {
     One(Box<Finder<'static>>),
-    Any(AhoCorasick),
-    /// None of the strings is ASCII. Most logs are, and testing that is far faster than the automaton.
-    AnyBeyondAscii(AhoCorasick),
+    Any(AhoCorasick, HighByte),
     AnyCase(AnyCaseFinder),
+}
+
+/// Each of several strings has a byte that is at least this. Most logs have none beyond ASCII, or only low ones as in `µs`, and testing
+/// that is far faster than an automaton.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HighByte(u8);
+
+impl HighByte {
+    pub(super) fn of(texts: &[Vec<u8>]) -> Self {
+        Self(texts.iter().map(|text| highest(text)).min().unwrap_or(0))
+    }
+
+    /// Returns true only if `text` contains none of the strings.
+    #[inline]
+    pub(super) fn excludes(self, text: &[u8]) -> bool {
+        !self.0.is_ascii() && text.chunks(256).all(|chunk| highest(chunk) < self.0)
+    }
+}
+
+fn highest(text: &[u8]) -> u8 {
+    text.iter().copied().fold(0, u8::max)
 }
 
 /// Describes which search strings can occur in integer- or hex-encoded values.
@@ -79,11 +98,7 @@ impl SearchStrings {
                 // Drop strings that contain another search string, because the shorter one matches whenever they do.
                 texts.retain(|text| all.find_overlapping_iter(text).all(|found| found.len() == text.len()));
                 let all = if texts.len() == count { all } else { build_automaton(&texts) };
-                if texts.iter().any(|text| text.is_ascii()) {
-                    MultiStringSearcher::Any(all)
-                } else {
-                    MultiStringSearcher::AnyBeyondAscii(all)
-                }
+                MultiStringSearcher::Any(all, HighByte::of(&texts))
             }
         };
         Some(Self::with_finder(finder, texts))
@@ -116,10 +131,8 @@ impl SearchStrings {
     pub(in super::super) fn find(&self, text: &[u8]) -> Option<Range<usize>> {
         match &self.finder {
             MultiStringSearcher::One(finder) => finder.find(text).map(|at| at..at + finder.needle().len()),
-            MultiStringSearcher::AnyBeyondAscii(_) if text.is_ascii() => None,
-            MultiStringSearcher::Any(all) | MultiStringSearcher::AnyBeyondAscii(all) => {
-                all.find(text).map(|found| found.range())
-            }
+            MultiStringSearcher::Any(_, high) if high.excludes(text) => None,
+            MultiStringSearcher::Any(all, _) => all.find(text).map(|found| found.range()),
             MultiStringSearcher::AnyCase(finder) => finder.find(text).map(|at| at..at + finder.len()),
         }
     }
@@ -134,8 +147,7 @@ impl SearchStrings {
     pub fn is_match(&self, text: &[u8]) -> bool {
         match &self.finder {
             MultiStringSearcher::One(finder) => finder.find(text).is_some(),
-            MultiStringSearcher::Any(all) => all.is_match(text),
-            MultiStringSearcher::AnyBeyondAscii(all) => !text.is_ascii() && all.is_match(text),
+            MultiStringSearcher::Any(all, high) => !high.excludes(text) && all.is_match(text),
             MultiStringSearcher::AnyCase(finder) => finder.find(text).is_some(),
         }
     }

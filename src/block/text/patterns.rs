@@ -13,7 +13,7 @@ use memchr::memmem::Finder;
 use millpond_base::mutant;
 
 use super::any_case::AnyCaseFinder;
-use super::needles::{NumericSearchHints, build_automaton};
+use super::needles::{HighByte, NumericSearchHints, build_automaton};
 use super::tokenize::{QUOTED, WORD, is_word};
 
 /// Whether a word of a search string must match a whole word of a log line, or only its start or end.
@@ -83,7 +83,7 @@ pub(super) struct TemplatePatterns {
 #[derive(Clone, Debug)]
 enum PatternSearcher {
     OneByOne(Vec<Finder<'static>>),
-    Together(AhoCorasick),
+    Together(AhoCorasick, HighByte),
     AnyCase(Vec<AnyCaseFinder>),
 }
 
@@ -234,7 +234,8 @@ impl TemplatePatterns {
         } else if patterns.len() <= FEW_PATTERNS {
             PatternSearcher::OneByOne(bytes.map(|bytes| Finder::new(bytes).into_owned()).collect())
         } else {
-            PatternSearcher::Together(build_automaton(&bytes.cloned().collect::<Vec<_>>()))
+            let bytes: Vec<_> = bytes.cloned().collect();
+            PatternSearcher::Together(build_automaton(&bytes), HighByte::of(&bytes))
         };
         Self { patterns, finder }
     }
@@ -246,7 +247,8 @@ impl TemplatePatterns {
                 self.each_in_turn(templates, |at, text| finders[at].find(text), visit)
             }
             PatternSearcher::AnyCase(finders) => self.each_in_turn(templates, |at, text| finders[at].find(text), visit),
-            PatternSearcher::Together(all) => {
+            PatternSearcher::Together(_, high) if high.excludes(templates) => {}
+            PatternSearcher::Together(all, _) => {
                 let found = all.find_overlapping_iter(templates);
                 found.for_each(|found| visit(&self.patterns[found.pattern().as_usize()], found.start()));
             }

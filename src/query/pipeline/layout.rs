@@ -186,10 +186,11 @@ fn sample(template: &[u8], keys: &BTreeMap<usize, &[u8]>) -> Option<String> {
     let (mut line, mut start) = (Vec::with_capacity(template.len() * 2), 0);
     for (position, at) in memchr::memchr2_iter(WORD, QUOTED, template).enumerate() {
         line.extend_from_slice(&template[std::mem::replace(&mut start, at + 1)..at]);
-        let digits = [100, 10, 1].into_iter().filter(|unit| position + 1 >= *unit);
+        let number = position + 1;
+        let digits = [number / 100, number / 10, number].map(|digit| b'0' + (digit % 10) as u8);
         match keys.get(&position) {
             Some(key) => line.extend_from_slice(key),
-            None => line.extend(digits.map(|unit| b'0' + ((position + 1) / unit % 10) as u8)),
+            None => line.extend(digits.into_iter().skip(usize::from(number < 100) + usize::from(number < 10))),
         }
     }
     line.extend_from_slice(&template[start..]);
