@@ -35,9 +35,15 @@ pub(crate) struct MessageName {
     pub(crate) label: SharedText,
     /// Set if the sender has not said which member it was, or whether there was a document.
     pub(crate) is_guessed: bool,
+    /// Set if a stage redacts the member, and so all that a parser extracts from it.
+    pub(crate) is_secret: bool,
 }
 
 impl MessageName {
+    pub(crate) fn new(key: SharedText, is_guessed: bool) -> Self {
+        Self { label: key.clone(), key, is_guessed, is_secret: false }
+    }
+
     pub(crate) fn is(&self, name: &str) -> bool {
         name == self.key.as_str() || name == self.label.as_str()
     }
@@ -111,7 +117,7 @@ impl PipelineRecord {
             failure: None,
             derived: Vec::new(),
             parsed: ParseState::default(),
-            message: key.map(|key| MessageName { label: key.clone(), key, is_guessed: false }),
+            message: key.map(|key| MessageName::new(key, false)),
             is_redacted: false,
             has_new_names: false,
         }

@@ -774,6 +774,65 @@ fn a_wrapped_line_is_unwrapped_from_a_raw_and_a_split_record() {
 }
 
 #[test]
+fn what_a_parser_takes_from_a_secret_or_discarded_message_is_not_stored() {
+    const SECRET_BODY: &str = ", {kind='redact', fields=['body'], with='#'}";
+    for (line, query, rest) in [
+        (r#"{"name":"Ann \"A\" Lee"}"#, "| json", SECRET_BODY),
+        (r#"{"name":"Ann"}"#, "| json | line_format `{{.user}} {{.name}}`", SECRET_BODY),
+        ("name=Ann n=1", "| logfmt", &format!(", {{kind='labels', names=['name']}}{SECRET_BODY}")),
+        (r#"{"name":"Ann"}"#, "| json | line_format `{{.user}}` | drop body", ""),
+        (r#"{"name":"Ann","user":"x"}"#, "| json | line_format `{{.user}}` | drop body", ""),
+    ] {
+        let stages = format!("{{kind='logql', query='{query}'}}{rest}");
+        let shown = shown(&run_split(&stages, line, &[("user", "u1"), (MESSAGE_KEY, "body")])).concat();
+        assert!(!shown.contains("Ann") && shown.contains(" user=u1"), "{stages}: {shown}");
+    }
+}
+
+#[test]
+fn a_filter_that_may_mean_the_message_or_its_member_of_that_name_destroys_only_if_both_agree() {
+    let line = r#"{"level":"ERROR","message":"db down"}"#;
+    for (stage, expected, failed) in [
+        ("{kind='logql', query='| json | message=~`.*ERROR.*`'}", Some(line), 1),
+        ("{kind='logql', query='| json'}, {kind='drop', match='| message!~`.*ERROR.*`'}", Some(line), 1),
+        ("{kind='logql', query='| json | message=~`.*down.*`'}", Some(line), 0),
+        ("{kind='drop', match='| json | message=~`.*down.*`'}", None, 0),
+        ("{kind='redact', match='| json | message=~`.*ERROR.*`', patterns=['.+'], with='#'}", Some("#"), 1),
+    ] {
+        let output = run_split(stage, line, &[(MESSAGE_KEY, "message")]);
+        assert_eq!((only_line(&output), output.1.failed), (expected, failed), "{stage}");
+    }
+}
+
+#[test]
+fn a_secret_that_the_message_repeats_leaves_a_raw_record_too() {
+    let line = r#"{"msg":"login with hunter2222 failed","password":"hunter2222"}"#;
+    for query in ["| decolorize", "| json", "| json | line_format `{{.msg}}` | drop password"] {
+        let shown = shown(&run(&format!("{{kind='logql', query='{query}'}}, {ALL}"), &[line], &[])).concat();
+        assert!(shown.contains("login with [REDACTED] failed") && !shown.contains("hunter"), "{query}: {shown}");
+    }
+}
+
+#[test]
+fn a_label_of_the_sender_is_not_changed_because_it_equals_a_short_secret() {
+    let mut sent = stream(&["pin=1 password=prod"], &[]);
+    sent[0].labels = Labels::new([("cluster", "prod-eu-west"), ("env", "prod"), ("service_name", "s"), ("shard", "1")]);
+    assert_eq!(pipeline(ALL).apply(&sent, &BOUNDS).unwrap().0[0].labels, sent[0].labels);
+}
+
+#[test]
+fn a_short_secret_that_was_captured_and_dropped_leaves_the_line() {
+    let redact = "{kind='redact', fields=['pin'], with='#'}";
+    for (query, line, expected) in [
+        ("| pattern `is <pin> <_>` | drop pin", "is 737 for 17370", "is # for 17370"),
+        ("| logfmt | drop pin", "pin=7 tries=7", "pin=# tries=7"),
+    ] {
+        let output = run(&format!("{{kind='logql', query='{query}'}}, {redact}"), &[line], &[]);
+        assert_eq!(only_line(&output), Some(expected), "{query}");
+    }
+}
+
+#[test]
 fn a_template_masks_a_split_record_and_leaves_no_copy_of_what_was_dropped() {
     for (queries, expected) in [
         (&["| json | line_format `{{ __line__ | replace \"7\" \"#\" }}`"][..], "pin # | user=ann"),

@@ -55,6 +55,11 @@ trait Stage: Send + Sync + 'static {
     fn query(&self) -> Option<&RecordQuery> {
         None
     }
+
+    /// Returns true if it replaces the whole value of a field with this name.
+    fn redacts(&self, _name: &str) -> bool {
+        false
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -130,7 +130,7 @@ impl RecordQuery {
             PipelineInput { timestamp: record.timestamp, line: record.line.as_str(), labels, metadata: &metadata };
         let mut run = QueryRun::new(sent, input, state);
         let failed = self.steps.iter().position(|step| !run.step(step));
-        let is_in_doubt = self.is_in_doubt(sent, state, &run, failed);
+        let is_in_doubt = run.is_ambiguous || self.is_in_doubt(sent, state, &run, failed);
         if failed.is_some() {
             is_in_doubt.then_some(())?;
             // The other stages may remove secrets from the record, which is now kept.

@@ -28,6 +28,7 @@ pub(super) fn is_document(line: &str) -> bool {
 
 /// The queries that run on the records of one stream.
 pub(crate) struct StreamQueries<'p> {
+    stages: &'p [ConditionalStage],
     /// The steps of `logql` stages, in order.
     stored: Vec<&'p Step>,
     /// The names that those steps and the conditions read.
@@ -61,7 +62,7 @@ impl<'p> StreamQueries<'p> {
         // To drop or overwrite a rarer synonym is no reason to lose the message.
         let discarded = names(true).chain(overwritten).filter(|name| role_of_label(name) == MemberRole::Text(0));
         let candidates = intact.into_iter().chain(discarded).collect();
-        Self { stored, read, candidates }
+        Self { stages, stored, read, candidates }
     }
 
     /// Decides what the line of a record is, whose sender splits documents.
@@ -77,8 +78,8 @@ impl<'p> StreamQueries<'p> {
             name.label = format!("{}_extracted", name.label.as_str()).into();
         }
         let line = record.record.line.as_str();
-        let is_wrapped =
-            is_document(line) && (!name.is_guessed || is_of_container(record)) && self.unwraps(&name, line);
+        let is_wrapped = is_document(line) && is_certain(&name, record) && self.unwraps(&name, record);
+        name.is_secret = !name.is_guessed && self.stages.iter().any(|stage| stage.stage.redacts(name.key.as_str()));
         record.parsed.line = if is_wrapped { LineKind::Wrapped } else { LineKind::Message };
         if name.is_guessed && !(self.stored.is_empty() && self.read.is_empty()) {
             record.find_derived();
@@ -97,13 +98,17 @@ impl<'p> StreamQueries<'p> {
         } else {
             self.candidates.iter().copied().find(is_free).map_or(SharedText::from_static("message"), Into::into)
         };
-        MessageName { label: key.clone(), key, is_guessed: true }
+        MessageName::new(key, true)
     }
 
-    /// Returns true if the queries were written for the outer document: they make its message the line and parse that, or they read the
-    /// message and none of its members.
-    fn unwraps(&self, name: &MessageName, line: &str) -> bool {
-        if !self.read.iter().any(|read| name.is(read)) {
+    /// Returns true if the queries were written for the outer document: they make its message the line and parse that, or they read or
+    /// discard the message and read none of its members.
+    fn unwraps(&self, name: &MessageName, record: &PipelineRecord) -> bool {
+        let has_step = |kind, label: Option<&str>| {
+            self.stored.iter().any(|step| step.kind == kind && label.is_none_or(|label| step.may_remove(label)))
+        };
+        let is_discarded = || has_step(StepKind::Drop, Some(name.label.as_str())) && has_step(StepKind::NewLine, None);
+        if !self.read.iter().any(|read| name.is(read)) && !is_discarded() {
             return false;
         }
         let is_template = |step: &Step| step.kind == StepKind::NewLine && step.names.iter().any(|read| name.is(read));
@@ -112,12 +117,19 @@ impl<'p> StreamQueries<'p> {
         }
         let is_read = |key: &String| {
             let label = field_name(key);
-            self.read.iter().any(|read| read == key || *read == label || is_inside(read, &label))
+            // A field or label hides the member of its name.
+            let mut read = self.read.iter().filter(|read| record.value(read).is_none());
+            read.any(|read| read == key || *read == label || is_inside(read, &label))
         };
         // Like `| json`, this ignores text after the document.
-        let members = Map::deserialize(&mut serde_json::Deserializer::from_str(line));
+        let members = Map::deserialize(&mut serde_json::Deserializer::from_str(record.record.line.as_str()));
         members.is_ok_and(|members| !members.keys().any(is_read))
     }
+}
+
+/// Returns true if the line is known to have been a member of a document.
+pub(super) fn is_certain(name: &MessageName, record: &PipelineRecord) -> bool {
+    !name.is_guessed || is_of_container(record)
 }
 
 fn is_of_container(record: &PipelineRecord) -> bool {

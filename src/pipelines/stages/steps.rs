@@ -11,7 +11,9 @@ use millpond_query::pipeline::{
 };
 
 use super::query::compile;
-use super::split::{WRAPPER_KEY, document, has_members, is_added, is_document, is_inside, may_name_message};
+use super::split::{
+    WRAPPER_KEY, document, has_members, is_added, is_certain, is_document, is_inside, may_name_message,
+};
 use crate::record::{JsonOutcome, LineKind, MessageName, MessagePlace, ParseState, PipelineRecord};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,6 +118,8 @@ pub(super) struct QueryRun<'a> {
     pub(super) is_split: bool,
     /// Set if a template was skipped, because it lacked the values of the line.
     pub(super) loses_line: bool,
+    /// Set if a filter has different results for the message and for the member of the same name inside it.
+    pub(super) is_ambiguous: bool,
     /// The label and the value of the message, once `| json` has extracted it.
     message: Option<(&'a str, Cow<'a, str>)>,
 }
@@ -132,6 +136,7 @@ impl<'a> QueryRun<'a> {
             has_captures: false,
             is_split: false,
             loses_line: false,
+            is_ambiguous: false,
             message: None,
         };
         match (state.message, &record.message) {
@@ -171,10 +176,23 @@ impl<'a> QueryRun<'a> {
         }
         // A mask for the line must not leave its text in the label.
         let edited = self.message_label().filter(|label| step.kind == StepKind::LineEdit && self.is_line(label));
+        let of_outer = self.filter_outer(step);
         let passes = step.pipeline.leading_line_filters().matches(self.output.line.as_bytes())
             && step.pipeline.process(self.input.timestamp, &mut self.output);
+        self.is_ambiguous |= of_outer == Some(!passes);
         edited.into_iter().for_each(|label| self.extract_message(label));
         passes
+    }
+
+    /// If a filter reads a member of the message that has the message's own name, returns its result for the whole message.
+    fn filter_outer(&self, step: &'a Step) -> Option<bool> {
+        let own = self.line_name().filter(|_| step.kind == StepKind::Filter && is_document(&self.output.line))?;
+        let label = own.label.as_str();
+        let is_inner = self.value(label).is_some() && !self.is_line(label) && is_certain(own, self.record);
+        (is_inner && step.names.iter().any(|name| name == label)).then_some(())?;
+        let mut outer = self.output.clone();
+        outer.fields.set(label, self.output.line.clone(), LabelOrigin::Parsed);
+        Some(step.pipeline.process(self.input.timestamp, &mut outer))
     }
 
     fn extract_message(&mut self, label: &'a str) {
@@ -236,6 +254,10 @@ impl<'a> QueryRun<'a> {
         let is_value = |(name, value): &(&str, &str)| !value.is_empty() && !name.starts_with("__");
         let before = self.output.fields.with_origin(LabelOrigin::Parsed).filter(is_value).count();
         step.pipeline.process(self.input.timestamp, &mut self.output);
+        if let Some(own) = self.line_name().filter(|own| own.is_secret) {
+            let parts = self.output.fields.with_origin(LabelOrigin::Parsed).filter(is_value);
+            self.copied.extend(parts.map(|(_, value)| (own.key.clone(), value.into())));
+        }
         self.output.fields.with_origin(LabelOrigin::Parsed).filter(is_value).nth(before).is_some()
     }
 

@@ -5,10 +5,12 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use millpond_base::limits::REDACTION_SEARCHED_SECRETS_MAX;
 use millpond_base::record::SharedText;
 
 use super::{NOTHING_KNOWN, RedactStage, SEARCHED_SECRET_BYTES_MIN, is_keyword, is_word, occurrences, with_values};
 use crate::record::PipelineRecord;
+use crate::stages::Stage as _;
 
 /// Returns true if an equal value is hardly a coincidence.
 fn is_distinct(secret: &[u8]) -> bool {
@@ -36,36 +38,45 @@ impl RedactStage {
         else {
             return;
         };
-        let is_secret = |name: &SharedText| self.is_secret_name(name.as_bytes()) && !self.is_exempt(name.as_bytes());
-        let fields = earlier.iter().flat_map(|(_, earlier)| &earlier.metadata);
-        let of_fields: BTreeSet<&[u8]> = fields
-            .filter(|(name, value)| is_distinct(value.as_bytes()) && is_secret(name))
-            .map(|(_, value)| value.as_bytes())
-            .collect();
-        let mut secrets = of_fields.clone();
+        let is_secret = |name: &SharedText| self.redacts(name.as_str());
+        let fields = earlier.iter().flat_map(|(_, earlier)| &earlier.metadata).filter(|(name, _)| is_secret(name));
+        let (of_fields, short): (Vec<_>, Vec<_>) = fields.partition(|(_, value)| is_distinct(value.as_bytes()));
+        let mut of_fields: BTreeSet<&[u8]> = of_fields.into_iter().map(|(_, value)| value.as_bytes()).collect();
+        let short = short.into_iter().map(|(_, value)| value.as_bytes());
+        let captured: Vec<&[u8]> = short.filter(|value| self.is_unnamed_in(sent.line.as_bytes(), value)).collect();
+        let (mut secrets, mut named) = (of_fields.clone(), BTreeSet::new());
         for (_, earlier) in earlier.iter().filter(|(_, earlier)| !copied.is_empty() || earlier.line != *searched_line) {
             let values = earlier.metadata.iter().map(|(_, value)| value);
-            values.chain([&earlier.line]).for_each(|text| self.add_secrets(text.as_bytes(), &mut secrets));
+            for text in values.chain([&earlier.line]).map(SharedText::as_bytes) {
+                named.extend(self.distinct_named_values(text));
+                let mut spans = Vec::new();
+                self.patterns.iter().for_each(|pattern| pattern.find(text, &mut spans));
+                secrets.extend(spans.into_iter().map(|span| &text[span]));
+            }
         }
+        of_fields.extend(named.iter().take(REDACTION_SEARCHED_SECRETS_MAX));
+        secrets.append(&mut named);
         let copied = copied
             .iter()
             .chain(&replaced)
             .filter(|(name, value)| is_secret(name) || secrets.contains(value.as_bytes()));
         let copied: BTreeSet<&[u8]> = copied.map(|(_, value)| value.as_bytes()).collect();
-        if secrets.is_empty() && copied.is_empty() {
+        if secrets.is_empty() && copied.is_empty() && captured.is_empty() {
             return;
         }
 
         let line = record.line.as_bytes();
         let mut spans = if sent.line == *searched_line { Vec::new() } else { find(&copied, line) };
         // A stage may have removed or renamed the field, and left its value in the line.
-        let words = of_fields.union(&copied).filter(|secret| is_distinct(secret));
+        let words = of_fields.union(&copied).filter(|secret| is_distinct(secret)).chain(&captured);
         spans.extend(words.flat_map(|secret| occurrences(line, secret)).filter(|span| is_word(line, span)));
         if !spans.is_empty() {
             (record.line, *is_redacted) = (self.replace(record.line.as_str(), spans).into(), true);
         }
         let redacted = |name: &str, value: &str| {
             let mut spans = find(&copied, value.as_bytes());
+            let words = of_fields.iter().flat_map(|secret| occurrences(value.as_bytes(), secret));
+            spans.extend(words.filter(|span| is_word(value.as_bytes(), span)));
             spans.extend(secrets.contains(value.as_bytes()).then_some(0..value.len()));
             (!spans.is_empty() && !self.is_exempt(name.as_bytes())).then(|| self.replace(value, spans))
         };
@@ -80,13 +91,22 @@ impl RedactStage {
         }
     }
 
-    /// Adds what the patterns and keys find in a line or a value.
-    fn add_secrets<'l>(&self, line: &'l [u8], secrets: &mut BTreeSet<&'l [u8]>) {
+    /// Returns true if a line has a value without its key, so that the detectors cannot find it there.
+    fn is_unnamed_in(&self, line: &[u8], value: &[u8]) -> bool {
+        !value.is_empty()
+            && !is_keyword(value)
+            && occurrences(line, value).any(|span| is_word(line, &span))
+            && self.named_values(line).all(|named| named != value)
+    }
+
+    fn named_values<'t>(&self, text: &'t [u8]) -> impl Iterator<Item = &'t [u8]> + use<'t> {
         let mut spans = Vec::new();
-        self.keys.iter().for_each(|keys| keys.find(line, &mut spans));
-        // A key such as `token` also finds counters and flags.
-        spans.retain(|span| is_distinct(&line[span.clone()]));
-        self.patterns.iter().for_each(|pattern| pattern.find(line, &mut spans));
-        secrets.extend(spans.into_iter().map(|span| &line[span]));
+        self.keys.iter().for_each(|keys| keys.find(text, &mut spans));
+        spans.into_iter().map(|span| &text[span])
+    }
+
+    /// A key such as `token` also finds counters and flags, which these leave out.
+    pub(super) fn distinct_named_values<'t>(&self, text: &'t [u8]) -> impl Iterator<Item = &'t [u8]> + use<'t> {
+        self.named_values(text).filter(|value| is_distinct(value))
     }
 }

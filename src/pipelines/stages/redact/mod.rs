@@ -30,6 +30,8 @@ use crate::record::{PipelineRecord, is_named};
 
 /// Shorter secrets are replaced in fields only as a whole value, because they would match by chance.
 const SEARCHED_SECRET_BYTES_MIN: usize = 4;
+/// A label of the sender equals or contains a shorter secret only by chance. Access rules and queries select records by labels.
+const LABEL_SECRET_BYTES_MIN: usize = 8;
 /// The fields that ingest copies from a line of an access log, and that can hold a part of a secret.
 const COPIED_FIELDS: [&[u8]; 2] = [b"client", b"path"];
 /// For the service and the level, which equal a secret of the line only by chance. Access rules and alerts select records by them.
@@ -127,7 +129,8 @@ impl Stage for RedactStage {
                 (record.is_redacted, record.has_new_names) = (true, true);
             }
         }
-        let redact = || self.redact_labels(&record.labels, &known);
+        let sent_labels = record.earlier.first().map_or(&record.labels, |(labels, _)| labels);
+        let redact = || self.redact_labels(&record.labels, sent_labels, &known);
         if let Some(labels) =
             if known.is_empty() { context.relabelled.get(&record.labels, redact).clone() } else { redact() }
         {
@@ -139,6 +142,10 @@ impl Stage for RedactStage {
         }
         self.redact_copies(&searched_line, record);
         Verdict::Keep
+    }
+
+    fn redacts(&self, name: &str) -> bool {
+        self.is_secret_name(name.as_bytes()) && !self.is_exempt(name.as_bytes())
     }
 }
 
@@ -220,12 +227,15 @@ impl RedactStage {
         self.keys.as_ref().is_some_and(|keys| keys.is_in_name(name))
     }
 
-    /// Finds the values of secret fields and labels in a line that does not name them, such as a row of a table.
+    /// Finds the values of secret fields and labels where the line does not name them, as in a row of a table or a sentence.
     fn find_named_values(&self, record: &PipelineRecord, known: &BTreeSet<&[u8]>, spans: &mut Vec<Range<usize>>) {
         let Some(keys) = &self.keys else { return };
         let line = record.record.line.as_bytes();
-        let is_secret = |key: &SharedText| keys.is_in_name(key.as_bytes()) && !self.is_exempt(key.as_bytes());
-        spans.extend(record.key_of_line().filter(|key| is_secret(key)).map(|_| 0..line.len()));
+        spans.extend(record.key_of_line().filter(|key| self.redacts(key.as_str())).map(|_| 0..line.len()));
+        if !known.is_empty() {
+            let named = self.distinct_named_values(line).take(REDACTION_SEARCHED_SECRETS_MAX);
+            spans.extend(named.flat_map(|secret| occurrences(line, secret)).filter(|span| is_word(line, span)));
+        }
         let fields = record.record.metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         let labels = record.labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         for (_, value) in fields.chain(labels).filter(|(name, value)| {
@@ -267,10 +277,16 @@ impl RedactStage {
         (!spans.is_empty()).then(|| self.replace(&String::from_utf8_lossy(value), spans))
     }
 
-    fn redact_labels(&self, labels: &Labels, known: &BTreeSet<&[u8]>) -> Option<Labels> {
-        let known_in = |value| if labels.get(SERVICE_LABEL) == Some(value) { &NOTHING_KNOWN } else { known };
-        let redacted =
-            labels.iter().map(|(name, value)| self.redact_value(name.as_bytes(), value.as_bytes(), known_in(value)));
+    fn redact_labels(&self, labels: &Labels, sent: &Labels, known: &BTreeSet<&[u8]>) -> Option<Labels> {
+        let long = known.iter().copied().filter(|secret| secret.len() >= LABEL_SECRET_BYTES_MIN).collect();
+        let known_in = |name, value| match Some(value) {
+            value if labels.get(SERVICE_LABEL) == value => &NOTHING_KNOWN,
+            value if sent.get(name) == value => &long,
+            _ => known,
+        };
+        let redacted = labels
+            .iter()
+            .map(|(name, value)| self.redact_value(name.as_bytes(), value.as_bytes(), known_in(name, value)));
         with_values(labels, redacted.collect())
     }
 
