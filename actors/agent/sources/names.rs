@@ -4,10 +4,10 @@ use std::sync::LazyLock;
 
 use regex_automata::meta::Regex;
 
-/// UUIDs, dates with an optional time, Unix times, ULIDs, and long hexadecimal ids.
+/// UUIDs, dates with an optional time, Unix times with any counters after them, as in YARN's ids, ULIDs, and long hexadecimal ids.
 static PASSING: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = concat!(
-        r"(?i-u)[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|01[0-9a-hjkmnp-tv-z]{24}|[0-9a-f]{12,}|\d{10,}",
+        r"(?i-u)[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|01[0-9a-hjkmnp-tv-z]{24}|\d{10,}(?:_\d+\b|_\d+_\d+_\d+\b)|[0-9a-f]{12,}|\d{10,}",
         r"|20\d\d[-_./]?(?:0[1-9]|1[0-2])[-_./]?[0-3]\d(?:[-_/T][0-2]\d(?:[-_.:]?\d\d){0,2}(?:\.\d+)?(?:Z|\+\d\d:?\d\d)?)?",
         r"|[0-3]\d[-_.][0-3]\d[-_.]20\d\d|20\d\d(?u:年)\d\d?(?u:月)\d\d?(?u:日)",
     );
@@ -15,8 +15,15 @@ static PASSING: LazyLock<Regex> = LazyLock::new(|| {
 });
 
 /// A number that the word before it shows to be a task's. Others may name a host or a port.
-static NUMBERED_TASK: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r"(?i-u)\b(?:build|job|run|slurm|task)[-_.]\d{3,}\b").expect("a valid pattern"));
+static NUMBERED_TASK: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"(?i-u)(?:\b(?:build|job|run|slurm|task)(?:[-_.]|s/)|(?u:任务|作业|ジョブ|タスク|작업)[-_.]?)\d{3,}\b")
+        .expect("a valid pattern")
+});
+
+/// The suffix of a pod of a Kubernetes deployment, whose alphabet has no vowels.
+static POD_SUFFIX: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"(?-u)-[4-9bcdf]{8,10}-[b-df-hj-np-tv-xz24-9]{5}(?:[._/]|$)").expect("a valid pattern")
+});
 
 /// Endings that compressors and rotation tools add.
 const ENDINGS: [&str; 8] = [".gz", ".zst", ".xz", ".bz2", ".tmp", ".old", ".bak", ".backup"];
@@ -104,6 +111,10 @@ pub(super) fn without_ids(path: &str) -> String {
         let word = kept[task.range()].trim_end_matches(|last: char| last.is_ascii_digit()).len();
         kept.replace_range(task.start() + word..task.end(), "*");
     }
+    for pod in Vec::from_iter(POD_SUFFIX.find_iter(&kept)).into_iter().rev() {
+        let suffix = kept[pod.range()].trim_end_matches(['.', '_', '/']).len();
+        kept.replace_range(pod.start() + 1..pod.start() + suffix, "*");
+    }
     kept
 }
 
@@ -137,6 +148,17 @@ mod tests {
     fn the_ids_of_tasks_and_dates_in_any_order_are_left_out_of_a_path() {
         for id in ["4812345", "12345", "01ARZ3NDEKTSV4RRFFQ69G5FAV", "02-01-2027", "2027年01月02日"] {
             assert_eq!(without_ids(&format!("/log/job-{id}/out.log")), "/log/job-*/out.log");
+        }
+        for (path, general) in [
+            ("/任务123456.log", "/任务*.log"),
+            ("/jobs/a/builds/1234/log", "/jobs/a/builds/*/log"),
+            ("/worker-7d9f8b6c5d-x2k4p.log", "/worker-*.log"),
+            (
+                "/application_1797883200000_0001/container_1797883200000_0001_01_000002/stderr",
+                "/application_*/container_*/stderr",
+            ),
+        ] {
+            assert_eq!(without_ids(path), general);
         }
         assert_eq!(without_ids("/log/api-8080/10.0.0.1.log"), "/log/api-8080/10.0.0.1.log");
     }
