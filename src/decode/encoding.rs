@@ -83,6 +83,19 @@ pub fn sniff(start: &[u8]) -> Result<TextEncoding, NotTextError> {
     if all > 1 && high * 10 >= all * 8 && low == 0 {
         return Ok(TextEncoding::Utf16Big);
     }
+    // In Chinese or Japanese, that holds only for the timestamps and line endings.
+    let is_wide = |ascii: usize, unit: fn([u8; 2]) -> u16| {
+        let mut units = start.as_chunks().0.iter().copied().map(unit);
+        ascii * 10 >= all
+            && units.clone().any(|unit| unit == 0x0a)
+            && units.all(|unit| matches!(unit, 0x09..=0x0d | 0x1b | 0x20..))
+    };
+    if low > 4 * high && is_wide(low, u16::from_le_bytes) {
+        return Ok(TextEncoding::Utf16Little);
+    }
+    if high > 4 * low && is_wide(high, u16::from_be_bytes) {
+        return Ok(TextEncoding::Utf16Big);
+    }
     // A file that was truncated while a service was writing to it starts with a run of zero bytes.
     let text = &start[start.iter().take_while(|byte| **byte == 0).count()..];
     let is_control = |byte: &&u8| **byte < b' ' && !b"\t\n\r\x08\x0b\x0c\x1b".contains(byte);

@@ -29,7 +29,7 @@ impl FromStr for LegacyEncoding {
         let name = aliases.iter().find(|(alias, _)| *alias == name).map_or(&*name, |(_, name)| name);
         let encoding = Encoding::for_label(name.as_bytes()).filter(|encoding| encoding.is_ascii_compatible());
         encoding.map(Self).ok_or(
-            "expected a name such as utf-8, gbk, big5, shift_jis, euc-kr or windows-1251; UTF-16 is always detected",
+            "expected a name such as utf-8, gbk, big5, shift_jis, euc-kr or windows-1251; UTF-16 is detected; convert others with iconv",
         )
     }
 }

@@ -237,6 +237,9 @@ impl Log {
             turn.sink.report.warn(format!("{}: {notice}", position.origin));
         }
         parser.assembler.feed(position, &text, clock, &mut entries);
+        if let Some(notice) = parser.assembler.time_column_notice() {
+            turn.sink.report.warn(format!("{}: {notice}", position.origin));
+        }
         if parser.assembler.quoted_dates() > 0 {
             let why =
                 "the date in some lines is not used, because the other lines have their timestamp in another place";

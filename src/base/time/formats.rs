@@ -10,7 +10,7 @@
 //! A timestamp without a year is assumed to be within the last twelve months. One without a zone uses the configured zone. If that puts it
 //! in the future, the zone must be wrong and the timestamp is invalid.
 
-use super::zone::candidate_offsets;
+use super::zone::{candidate_offsets, in_east_asia};
 use super::{
     DAY, DateOrder, DefaultTimeZone, NANOS, ParsedTime, TimeFormat, civil_from_seconds, days_since_epoch, to_nanos,
 };
@@ -308,7 +308,9 @@ impl<'a> TimestampParser<'a> {
         let first = self.0.first()?;
         let digits = self.0.iter().take(4).take_while(|byte| byte.is_ascii_digit()).count();
         if matches!(self.0[digits..], [0x80..=0xff, ..] | [b'.', b' ', ..]) {
-            return self.east_asian_date();
+            let parts = self.east_asian_date()?;
+            let ZoneSpec::Name(meanings) = parts.zone else { return Some(parts) };
+            return Some(TimestampParts { zone: ZoneSpec::Name(in_east_asia(meanings)), ..parts });
         }
         if first.is_ascii_digit() {
             self.starting_with_number()
@@ -542,6 +544,15 @@ impl<'a> TimestampParser<'a> {
         // Java and .NET write a narrow no-break space here since Unicode CLDR 42.
         self.0 = self.0.strip_prefix("\u{202f}".as_bytes()).unwrap_or(self.0);
         self.skip(b' ');
+        if let [half @ (b'a' | b'p'), b'.', rest @ ..] = self.0
+            && let Some(rest) = ["", " ", "\u{a0}", "\u{202f}"]
+                .iter()
+                .find_map(|space| rest.strip_prefix(space.as_bytes())?.strip_prefix(b"m."))
+            && rest.first().is_none_or(|next| !next.is_ascii_alphanumeric())
+        {
+            self.0 = rest;
+            return Some(*half == b'p');
+        }
         let word = if matches!(self.0, [_, b'm' | b'M', ..]) { self.word() } else { b"" };
         let half = match word {
             word if word.eq_ignore_ascii_case(b"am") => Some(false),
@@ -582,11 +593,19 @@ impl<'a> TimestampParser<'a> {
 
     /// Parses the rest of an IANA zone name whose `area` was just consumed, and returns its offset at `time`.
     fn region(&mut self, area: &[u8], time: &TimestampParts) -> Option<i64> {
-        const AREAS: [&[u8]; 8] =
-            [b"Africa", b"America", b"Asia", b"Atlantic", b"Australia", b"Europe", b"Indian", b"Pacific"];
-        (self.0.starts_with(b"/") && AREAS.contains(&area)).then_some(())?;
-        let length =
-            self.0.iter().take(64).take_while(|byte| byte.is_ascii_alphabetic() || b"/_-".contains(byte)).count();
+        #[rustfmt::skip]
+        const AREAS: [&[u8]; 12] = [
+            b"Africa", b"America", b"Asia", b"Atlantic", b"Australia", b"Europe", b"Indian", b"Pacific", b"US", b"Canada", b"Brazil", b"Etc",
+        ];
+        // PHP ends its bracketed time with the name that it was configured with.
+        const COUNTRIES: [&[u8]; 9] =
+            [b"PRC", b"ROC", b"ROK", b"Japan", b"Hongkong", b"Singapore", b"Israel", b"Turkey", b"Poland"];
+        (self.0.starts_with(b"/") && AREAS.contains(&area) || self.0.starts_with(b"]") && COUNTRIES.contains(&area))
+            .then_some(())?;
+        let is_in_name = |byte: &&u8| {
+            byte.is_ascii_alphabetic() || b"/_-".contains(byte) || area == b"Etc" && matches!(byte, b'+' | b'0'..=b'9')
+        };
+        let length = self.0.iter().take(64).take_while(is_in_name).count();
         let zone: DefaultTimeZone = std::str::from_utf8(&[area, &self.0[..length]].concat()).ok()?.parse().ok()?;
         let offset = zone.offset(time.wall(time.year?)?);
         self.0 = &self.0[length..];
@@ -710,6 +729,10 @@ mod tests {
     fn common_logger_formats_are_parsed() {
         for (text, want) in [
             ("2026-12-21T20:00:00Z", AT),
+            ("2026-12-21 08:00:00 p.m.", AT),
+            ("2026-12-21 8:00:00\u{202f}p.\u{a0}m.", AT),
+            ("2026年 12月 22日 星期二 04:00:00 CST", AT), // `date` in China
+            ("22-Dec-2026 04:00:00 Etc/GMT-8", AT),
             ("2026-12-21T21:00:00.123456789+01:00", AT + 123_456_789),
             ("2026-12-21 20:00:00,123", AT + 123 * MILLI), // Python, log4j
             ("2026-12-21T21:00:00.123+0100", AT + 123 * MILLI), // zap, logback

@@ -63,6 +63,11 @@ pub(super) fn candidate_offsets(abbreviation: &[u8]) -> Option<&'static [i64]> {
     ABBREVIATIONS.iter().find(|(known, _)| *known == abbreviation).map(|(_, offsets)| *offsets)
 }
 
+/// Returns the meanings of an abbreviation after an East Asian date, where `CST` is most likely China's.
+pub(super) fn in_east_asia(meanings: &'static [i64]) -> &'static [i64] {
+    if candidate_offsets(b"CST") == Some(meanings) { &[8 * HOUR, -6 * HOUR, -5 * HOUR] } else { meanings }
+}
+
 /// The time zone for timestamps that have none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DefaultTimeZone(Option<TimeZone>);

@@ -12,7 +12,7 @@ const NAME_BYTES_MAX: usize = 96;
 const NAME_WORDS_MAX: usize = 6;
 
 /// The column or columns that hold a row's timestamp.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TimeColumn {
     One(usize),
     Pair { date: usize, time: usize },
@@ -51,6 +51,8 @@ pub(super) struct TableColumns {
     zone: Option<DefaultTimeZone>,
     /// Where rows have their timestamp. `None` until detected from a row.
     time: Option<TimeColumn>,
+    /// Set if neither its name nor the lack of another date shows that to be the right column.
+    is_time_guessed: bool,
 }
 
 fn is_name(cell: &SharedText) -> bool {
@@ -65,7 +67,19 @@ fn is_name(cell: &SharedText) -> bool {
 fn is_time_name(name: &SharedText) -> bool {
     let lower = name.as_str().to_ascii_lowercase();
     let has_word = lower.split([' ', '_', '-', '.', '(']).any(|word| matches!(word, "time" | "date" | "timestamp"));
-    has_word || matches!(role(name.as_bytes()), MemberRole::Time(_))
+    let is_east_asian =
+        ["时间", "時間", "日期", "日時", "時刻", "시간", "일시"].iter().any(|word| lower.contains(word));
+    has_word || is_east_asian || has_time_role(name)
+}
+
+/// A row may also have the dates of other events, such as a registration.
+fn is_event_name(name: &SharedText) -> bool {
+    let lower = name.as_str().to_ascii_lowercase();
+    ["event", "occur", "logged", "操作", "事件", "发生", "発生", "발생"].iter().any(|word| lower.contains(word))
+}
+
+fn has_time_role(name: &SharedText) -> bool {
+    matches!(role(name.as_bytes()), MemberRole::Time(_))
 }
 
 impl TableColumns {
@@ -78,7 +92,8 @@ impl TableColumns {
         // A spreadsheet pads its title row with separators.
         (named().count() >= 2 && 2 * named().count() > cells.values.len() && named().all(is_name)).then_some(())?;
         let has_level = named().any(|name| LogSeverity::of_word(name.as_bytes()).is_some());
-        let columns = Self { names: cells.values, separator, is_quoted: true, zone: None, time: None };
+        let columns =
+            Self { names: cells.values, separator, is_quoted: true, zone: None, time: None, is_time_guessed: false };
         let is_sentence = line.as_str().contains(", ") || line.as_str().contains("; ");
         (is_expected || columns.has_known_names() || columns.names.len() >= 3 && !is_sentence && !has_level)
             .then_some(columns)
@@ -91,7 +106,7 @@ impl TableColumns {
         let has = |wanted| names.split(separator).any(|name| name.eq_ignore_ascii_case(wanted));
         let zone = zone.filter(|_| has("time") || !has("time-local")).cloned();
         let names = names.split(separator).filter(|name| !name.is_empty()).map(SharedText::from).collect();
-        Some(Self { names, separator, is_quoted: false, zone, time: None })
+        Some(Self { names, separator, is_quoted: false, zone, time: None, is_time_guessed: false })
     }
 
     /// Returns true if a column has a typical timestamp name, or two have typical log column names such as level and message.
@@ -139,19 +154,37 @@ impl TableColumns {
     }
 
     /// Finds the timestamp column, preferring columns with a timestamp name. Any other column must hold a formatted date, because a large
-    /// number could be anything.
-    fn find_time(&self, cells: &[SharedText], time_context: &TimestampDefaults) -> Option<TimeColumn> {
+    /// number could be anything. Also returns whether the choice is a guess.
+    fn find_time(&self, cells: &[SharedText], time_context: &TimestampDefaults) -> Option<(TimeColumn, bool)> {
         let named =
             |wanted: &str| self.names.iter().position(|name| name.as_bytes().eq_ignore_ascii_case(wanted.as_bytes()));
-        let pair = named("date").zip(named("time")).or_else(|| named("date-local").zip(named("time-local")));
+        let pairs =
+            [("date", "time"), ("date-local", "time-local"), ("日期", "时间"), ("日期", "時間"), ("日付", "時刻")];
+        let pair = pairs.into_iter().find_map(|(date, time)| named(date).zip(named(time)));
         let pair = pair.map(|(date, time)| TimeColumn::Pair { date, time });
         let mut by_name: Vec<usize> = (0..self.names.len()).filter(|at| is_time_name(&self.names[*at])).collect();
         by_name.sort_by_key(
             |at| if let MemberRole::Time(rank) = role(self.names[*at].as_bytes()) { rank } else { u8::MAX },
         );
         let by_value = (0..cells.len()).filter(|at| cells[*at].as_bytes().contains(&b':'));
-        let mut candidates = pair.into_iter().chain(by_name.into_iter().chain(by_value).map(TimeColumn::One));
-        candidates.find(|column| self.read_time(*column, cells, time_context).is_readable())
+        let candidates = pair.into_iter().chain(by_name.into_iter().chain(by_value).map(TimeColumn::One));
+        let mut dated = candidates.filter(|column| self.read_time(*column, cells, time_context).is_readable());
+        let is_named = |at: usize, test: fn(&SharedText) -> bool| self.names.get(at).is_some_and(test);
+        let first = match dated.next()? {
+            TimeColumn::One(at) if !is_named(at, has_time_role) => at,
+            column @ (TimeColumn::One(_) | TimeColumn::Pair { .. }) => return Some((column, false)),
+        };
+        let others: Vec<_> = dated.filter(|column| *column != TimeColumn::One(first)).collect();
+        let is_clear = others.is_empty() && (0..self.names.len()).all(|at| is_named(at, is_time_name) == (at == first));
+        let is_of_event = |column: &TimeColumn| matches!(column, TimeColumn::One(at) if is_named(*at, is_event_name));
+        let of_event = [TimeColumn::One(first)].into_iter().chain(others).find(is_of_event);
+        Some((of_event.unwrap_or(TimeColumn::One(first)), !is_clear))
+    }
+
+    /// Returns the name of the timestamp column, if that is a guess.
+    pub(super) fn guessed_time(&self) -> Option<&str> {
+        let TimeColumn::One(at) = self.time.filter(|_| self.is_time_guessed)? else { return None };
+        self.names.get(at).map(SharedText::as_str)
     }
 
     /// Converts a row into a record. Returns `None` if the line has no separator.
@@ -173,14 +206,18 @@ impl TableColumns {
         (cells.len() > 1).then_some(())?;
         let own = self.zone.clone().map(|zone| TimestampDefaults { zone, ..time_context.clone() });
         let time_context = own.as_ref().unwrap_or(time_context);
-        self.time = self.time.or_else(|| self.find_time(&cells, time_context));
+        if self.time.is_none()
+            && let Some((column, is_guessed)) = self.find_time(&cells, time_context)
+        {
+            (self.time, self.is_time_guessed) = (Some(column), is_guessed);
+        }
         let on_date = |date: &mut LogDate| {
             let clock = cells.get(self.names.iter().position(|name| name.as_bytes().eq_ignore_ascii_case(b"time"))?)?;
             date.time_of(clock.as_str(), time_context)
         };
         let time = match self.time {
             Some(column) => self.read_time(column, &cells, time_context),
-            None if self.names.iter().any(|name| matches!(role(name.as_bytes()), MemberRole::Time(_))) => {
+            None if self.names.iter().any(has_time_role) => {
                 date.and_then(on_date).map_or(ParsedTime::Invalid, ParsedTime::At)
             }
             None => super::line::search(row.as_bytes(), time_context).map_or(ParsedTime::Absent, |(time, _)| time),

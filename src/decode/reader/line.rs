@@ -10,7 +10,7 @@ use super::time_layout::{TimeLayout, TimePlace};
 use super::trace::TraceLineKind;
 use super::unix_time;
 use crate::normalize::{
-    MemberRole, RawRecord, SEVERITIES, role, split_priority, time_of_value, without_colors_at_start,
+    LogSeverity, MemberRole, RawRecord, SEVERITIES, role, split_priority, time_of_value, without_colors_at_start,
 };
 
 /// Parses a text line into a record. If a container runtime wrote it, also returns its output (stdout or stderr) and whether it is the last
@@ -32,18 +32,19 @@ pub(super) fn read(
     }
     let (severity, rest) = priority(line).map_or((None, line), |(severity, rest)| (Some(severity), rest));
     record.field("severity", severity.map(SharedText::from_static));
-    let leading = leading.filter(|_| time_context.format.is_none()).map(|(time, _)| {
+    let leading = leading.filter(|_| time_context.format.is_none()).map(|(time, length)| {
         let of_spark = (time == ParsedTime::Invalid)
             .then(|| header::of_spark(line, time_context, &mut layout.is_of_spark))
             .flatten();
-        (of_spark.unwrap_or(time), TimePlace::Standard)
+        let is_cell = matches!(line[length..], [b',' | b';' | b'\t' | b'|', ..]);
+        (of_spark.unwrap_or(time), if is_cell { TimePlace::FirstCell } else { TimePlace::Standard })
     });
     let found = leading.or_else(|| search(rest, time_context));
     if found.is_none() {
         layout.note_untimed(rest);
     }
     record.time =
-        found.filter(|(time, place)| layout.accepts(*time, *place)).map_or(ParsedTime::Absent, |(time, _)| time);
+        found.filter(|(time, place)| layout.accepts(*time, *place, line)).map_or(ParsedTime::Absent, |(time, _)| time);
     record.text = text;
     (record, None)
 }
@@ -121,7 +122,8 @@ fn search_plain(line: &[u8], time_context: &TimestampDefaults) -> Option<(Parsed
             b'[' if rest.get(2) == Some(&b'/') && rest.get(11) == Some(&b':') => {
                 at_start(rest, time_context).map(standard)
             }
-            b'[' => at_start(rest, time_context).map(inner),
+            b'[' => at_start(rest, time_context)
+                .map(|time| if ends_in_sentence(&line[..at]) { (time, TimePlace::Sentence) } else { inner(time) }),
             _ => of_key(&line[..at], rest, time_context)
                 .map(|time| if is_logfmt() { standard(time) } else { inner(time) }),
         }
@@ -133,8 +135,10 @@ fn search_plain(line: &[u8], time_context: &TimestampDefaults) -> Option<(Parsed
         .or_else(|| of_member(line, time_context).filter(|_| is_cut_off()).map(inner))
         .or_else(|| memchr::memchr2_iter(b'[', b'=', searched).find_map(marked));
     let time = match time {
-        Some((_, TimePlace::Standard)) => time,
-        Some((_, TimePlace::Inner)) | None => header::beside_marker(line, time_context).map(standard).or(time),
+        Some((_, TimePlace::Standard | TimePlace::FirstCell)) => time,
+        Some((_, TimePlace::Inner | TimePlace::Sentence)) | None => {
+            header::beside_marker(line, time_context).map(standard).or(time)
+        }
     };
     // Ignore a date found in an exception line, because the exception's message may quote any date.
     time.filter(|_| {
@@ -147,6 +151,17 @@ fn search_plain(line: &[u8], time_context: &TimestampDefaults) -> Option<(Parsed
                 | TraceLineKind::PhpFrame
         )
     })
+}
+
+/// Returns true if the last word of `text` is an ordinary one, and is neither its first, a level nor the main thread.
+fn ends_in_sentence(text: &[u8]) -> bool {
+    let text = text.trim_ascii_end();
+    let (before, word) = text
+        .split_at(text.iter().rposition(|byte| byte.is_ascii() && !byte.is_ascii_lowercase()).map_or(0, |at| at + 1));
+    let is_apart = matches!(before, [.., b' ' | b':']) || !word.is_ascii() && !before.is_empty();
+    !matches!(word, b"" | b"main")
+        && is_apart
+        && LogSeverity::of_word(word).or_else(|| LogSeverity::of_any_language(word)).is_none()
 }
 
 fn at_start(text: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {

@@ -258,6 +258,12 @@ impl LogReader {
         self.layout.as_ref().map_or(0, |layout| layout.unused)
     }
 
+    /// Returns a warning if the input is a table whose timestamp column is a guess.
+    pub fn time_column_notice(&self) -> Option<String> {
+        let name = self.table.as_ref()?.guessed_time()?;
+        Some(format!("the column {name:?} is taken for the time; if that is wrong, name the right one \"timestamp\""))
+    }
+
     /// Returns true if the input has proved to be a table.
     pub fn is_table(&self) -> bool {
         self.table.as_ref().is_some_and(TableReader::is_confirmed)

@@ -61,6 +61,10 @@ impl TableReader {
         self.is_confirmed
     }
 
+    pub(super) fn guessed_time(&self) -> Option<&str> {
+        self.columns.as_ref()?.guessed_time()
+    }
+
     /// Returns the number of the first line that is held back.
     pub(super) fn first_line(&self) -> Option<usize> {
         self.header.as_ref().filter(|_| !self.is_confirmed).or(self.open.first()).map(|(number, _)| *number)

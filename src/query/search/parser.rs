@@ -217,8 +217,8 @@ impl<'a> SearchParser<'a> {
             next.is_alphanumeric() || "_.@-".contains(next) || is_unicode && is_field_name_char(next)
         });
         let name = &rest[..rest.len() - after.len()];
-        let is_name =
-            !name.starts_with(['.', '-']) && name.contains(|letter: char| letter.is_alphabetic() || letter == '_');
+        let is_name = !name.starts_with(['.', '-'])
+            && name.contains(|letter: char| letter.is_alphabetic() || letter == '_' || is_unicode && letter == '№');
         let found = OPERATORS.into_iter().find(|(symbol, _)| is_name && after.starts_with(symbol));
         let Some((symbol, operator)) = found else { return Ok(None) };
         self.at += name.len() + symbol.len();

@@ -33,6 +33,7 @@ fn timestamps_of_less_common_programs_are_detected() {
         "::1 - - [21/déc./2026:21:00:00 +0100] x",
         "L 12/21/2026 - 20:00:00: x",
         "[PST Dec 21 12:00:00] x",
+        "[22-Dec-2026 04:00:00 PRC] PHP Warning: x",
         "\x1b[32mDec 21 \x1b[0m\x1b[33m20:00:00\x1b[0m x",
         &format!("@40000000{:08x}00000000 x", AT / SECOND + 10),
         "#1797883200",
@@ -89,6 +90,65 @@ fn an_earlier_time_in_another_layout_counts_if_it_is_in_the_header_of_a_logger()
     }
     for line in ["[order-7] @ paid", "Warning: @ is too old", "ERROR: @ is too old", "[7] @ paid", "7 @ ERROR unpaid"] {
         assert_eq!(read(line), (0, 1), "{line}");
+    }
+}
+
+#[test]
+fn a_date_in_a_sentence_is_a_time_only_if_the_lines_of_the_file_agree() {
+    let times = |log: &str| {
+        let log = log.replace('@', "2026-12-21 20:00:00");
+        entries(log).iter().map(|entry| summarize(entry).1).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        times("INFO:root:start\nERROR:root:order [@] failed\nERROR:root:order [@] failed\nINFO:root:x"),
+        [None; 4]
+    );
+    assert_eq!(times("[INFO] 订单创建于[@]已取消\nfetch it"), [None; 2]);
+    assert_eq!(times("fetch range [@, @]"), [None]);
+    assert_eq!(times("web app [@] a\nweb app [@] b\nweb app [@] c"), [None, Some(0), Some(0)]);
+    assert_eq!(times("WARNING: old flag\nINFO main [@] a"), [None, Some(0)]);
+}
+
+#[test]
+fn an_old_row_that_a_message_prints_keeps_the_time_of_that_message() {
+    assert_eq!(after_timed_line("2019-05-01 10:00:00,alice,3"), (0, 1));
+    for line in ["2026-12-11 20:00:00|WARN|x", "2026-12-11 20:00:00 GET /", "Dec 11 20:00:00 web sshd[9]: x"] {
+        assert_eq!(after_timed_line(line), (-864_000, 0));
+    }
+}
+
+#[test]
+fn a_table_with_several_dates_takes_that_of_the_event_and_names_its_guess() {
+    for (log, guess) in [
+        ("user,last_login,event_at,due\nann,2026-02-01 10:00:00,@,2030-01-01 00:00:00", Some("event_at")),
+        ("用户,注册时间,操作时间\n张三,2026-02-01 10:00:00,@", Some("操作时间")),
+        ("id,start time,end time\n1,@,2026-12-21 20:10:00", Some("start time")),
+        ("用户,开始时间,结束时间\n张三,@,", Some("开始时间")),
+        ("id,created_at,updated_at\n1,@,2026-12-21 20:10:00", Some("created_at")),
+        ("日期,时间,操作\n2026-12-21,20:00:00,删除", None),
+        ("用户,时间,操作\n张三,@,删除", None),
+        ("id,timestamp,seen\n1,@,2026-12-21 20:10:00", None),
+    ] {
+        let options = LogFileOptions { is_table: true, ..LogFileOptions::default() };
+        let mut reader = LogReader::of_file(InputFormat::Auto, time_context(), options);
+        reader.feed(log.replace('@', "2026-12-21 20:00:00").into());
+        reader.end();
+        let row = std::iter::from_fn(|| reader.next_entry()).last().unwrap().unwrap();
+        let notice = reader.time_column_notice();
+        assert_eq!(
+            (summarize(&row).1, notice.as_deref().and_then(|text| text.split('"').nth(1))),
+            (Some(0), guess),
+            "{log}"
+        );
+    }
+}
+
+#[test]
+fn chinese_utf_16_needs_no_byte_order_mark() {
+    let line = "20:00 订单支付失败，一个库存不足的商品已经被取消了";
+    for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+        let bytes: Vec<u8> = format!("{line}\n").encode_utf16().flat_map(to_bytes).collect();
+        assert_single_record(bytes, line, None, &[]);
     }
 }
 

@@ -54,10 +54,12 @@ pub(crate) fn default_labels(file: &Path) -> Vec<(String, String)> {
     defaults
 }
 
-/// Returns the key of the message only if a pipeline cannot guess it. The key is part of the body, so with it a node would not recognize
+/// Returns the key of the message only if a pipeline cannot guess it, or would take it for a member of the message. The key is part of the body, so with it a node would not recognize
 /// a file that an earlier release has sent.
 pub(crate) fn sent_message_key(line: &InputLogLine) -> Option<&str> {
-    line.message_key.as_ref().map(|key| key.as_str()).filter(|key| is_vague_message_key(key))
+    let is_repeated =
+        |key: &str| !key.is_empty() && line.text.starts_with('{') && line.text.contains(&format!("\"{key}\""));
+    line.message_key.as_ref().map(|key| key.as_str()).filter(|key| is_vague_message_key(key) || is_repeated(key))
 }
 
 /// Collects the records of one input file into push request bodies.
@@ -237,6 +239,9 @@ impl SendBatchBuilder {
                 "{untimed} of {all} got the current time; if they have timestamps, set --time-format"
             ));
         }
+        if let Some(notice) = reader.time_column_notice() {
+            self.warn(notice);
+        }
         if reader.quoted_dates() > 0 {
             let lines = pluralize(reader.quoted_dates() as u64, "lines");
             self.warn(format_args!(
@@ -291,5 +296,7 @@ mod tests {
             assert_eq!(body(Some(key)), body(None), "{key}");
         }
         assert_ne!(body(Some("body")), body(None));
+        let (text, message_key) = (r#"{"msg":"x"}"#.into(), Some("msg".into()));
+        assert_eq!(sent_message_key(&InputLogLine { text, message_key, ..InputLogLine::default() }), Some("msg"));
     }
 }
