@@ -814,6 +814,21 @@ fn a_secret_that_the_message_repeats_leaves_a_raw_record_too() {
 }
 
 #[test]
+fn only_a_value_that_cannot_recur_by_chance_is_replaced_without_its_key() {
+    let redact = pipeline("{kind='redact', fields=['password', 'token']}");
+    for (line, expected) in [
+        (r#"{"token_count":15000000,"ms":15000000.5}"#, r##"{"token_count":"#","ms":15000000.5}"##),
+        (r#"{"token_type":"customer","customer":"ann"}"#, r##"{"token_type":"#","customer":"ann"}"##),
+        ("token=None user=None password=password", "token=# user=None password=#"),
+        (r#"{"m":"\u7801hunter22\n","password":"hunter22"}"#, r##"{"m":"\u7801#\n","password":"#"}"##),
+    ] {
+        assert_eq!(redacted(&redact, line), expected);
+    }
+    let output = run_split(ALL, "ok", &[("args", "login hunter22"), ("password", "hunter22")]);
+    assert!(shown(&output)[0].contains(" args=login [REDACTED] "), "{:?}", shown(&output));
+}
+
+#[test]
 fn a_label_of_the_sender_is_not_changed_because_it_equals_a_short_secret() {
     let mut sent = stream(&["pin=1 password=prod"], &[]);
     sent[0].labels = Labels::new([("cluster", "prod-eu-west"), ("env", "prod"), ("service_name", "s"), ("shard", "1")]);

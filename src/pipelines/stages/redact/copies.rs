@@ -8,7 +8,10 @@ use std::ops::Range;
 use millpond_base::limits::REDACTION_SEARCHED_SECRETS_MAX;
 use millpond_base::record::SharedText;
 
-use super::{NOTHING_KNOWN, RedactStage, SEARCHED_SECRET_BYTES_MIN, is_keyword, is_word, occurrences, with_values};
+use super::{
+    NOTHING_KNOWN, RedactStage, SEARCHED_SECRET_BYTES_MIN, is_keyword, is_unique, is_word, occurrences, repetitions,
+    with_values,
+};
 use crate::record::PipelineRecord;
 use crate::stages::Stage as _;
 
@@ -48,13 +51,14 @@ impl RedactStage {
         for (_, earlier) in earlier.iter().filter(|(_, earlier)| !copied.is_empty() || earlier.line != *searched_line) {
             let values = earlier.metadata.iter().map(|(_, value)| value);
             for text in values.chain([&earlier.line]).map(SharedText::as_bytes) {
-                named.extend(self.distinct_named_values(text));
+                // A key such as `token` also finds counters and flags.
+                named.extend(self.named_values(text).filter(|value| is_distinct(value)));
                 let mut spans = Vec::new();
                 self.patterns.iter().for_each(|pattern| pattern.find(text, &mut spans));
                 secrets.extend(spans.into_iter().map(|span| &text[span]));
             }
         }
-        of_fields.extend(named.iter().take(REDACTION_SEARCHED_SECRETS_MAX));
+        of_fields.extend(named.iter().filter(|value| is_unique(value)).take(REDACTION_SEARCHED_SECRETS_MAX));
         secrets.append(&mut named);
         let copied = copied
             .iter()
@@ -69,14 +73,14 @@ impl RedactStage {
         let mut spans = if sent.line == *searched_line { Vec::new() } else { find(&copied, line) };
         // A stage may have removed or renamed the field, and left its value in the line.
         let words = of_fields.union(&copied).filter(|secret| is_distinct(secret)).chain(&captured);
-        spans.extend(words.flat_map(|secret| occurrences(line, secret)).filter(|span| is_word(line, span)));
+        spans.extend(words.flat_map(|secret| repetitions(line, secret)));
         if !spans.is_empty() {
             (record.line, *is_redacted) = (self.replace(record.line.as_str(), spans).into(), true);
         }
         let redacted = |name: &str, value: &str| {
             let mut spans = find(&copied, value.as_bytes());
-            let words = of_fields.iter().flat_map(|secret| occurrences(value.as_bytes(), secret));
-            spans.extend(words.filter(|span| is_word(value.as_bytes(), span)));
+            let unique = of_fields.iter().filter(|secret| is_unique(secret));
+            spans.extend(unique.flat_map(|secret| occurrences(value.as_bytes(), secret)));
             spans.extend(secrets.contains(value.as_bytes()).then_some(0..value.len()));
             (!spans.is_empty() && !self.is_exempt(name.as_bytes())).then(|| self.replace(value, spans))
         };
@@ -99,14 +103,9 @@ impl RedactStage {
             && self.named_values(line).all(|named| named != value)
     }
 
-    fn named_values<'t>(&self, text: &'t [u8]) -> impl Iterator<Item = &'t [u8]> + use<'t> {
+    pub(super) fn named_values<'t>(&self, text: &'t [u8]) -> impl Iterator<Item = &'t [u8]> + use<'t> {
         let mut spans = Vec::new();
         self.keys.iter().for_each(|keys| keys.find(text, &mut spans));
         spans.into_iter().map(|span| &text[span])
-    }
-
-    /// A key such as `token` also finds counters and flags, which these leave out.
-    pub(super) fn distinct_named_values<'t>(&self, text: &'t [u8]) -> impl Iterator<Item = &'t [u8]> + use<'t> {
-        self.named_values(text).filter(|value| is_distinct(value))
     }
 }

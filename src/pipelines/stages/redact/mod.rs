@@ -30,8 +30,8 @@ use crate::record::{PipelineRecord, is_named};
 
 /// Shorter secrets are replaced in fields only as a whole value, because they would match by chance.
 const SEARCHED_SECRET_BYTES_MIN: usize = 4;
-/// A label of the sender equals or contains a shorter secret only by chance. Access rules and queries select records by labels.
-const LABEL_SECRET_BYTES_MIN: usize = 8;
+/// A shorter secret can recur by chance. That must not change a label of the sender, by which access rules select the record.
+const LONG_SECRET_BYTES_MIN: usize = 8;
 /// The fields that ingest copies from a line of an access log, and that can hold a part of a secret.
 const COPIED_FIELDS: [&[u8]; 2] = [b"client", b"path"];
 /// For the service and the level, which equal a secret of the line only by chance. Access rules and alerts select records by them.
@@ -95,10 +95,11 @@ impl Stage for RedactStage {
         let (line, mut spans) = (&record.record.line, Vec::new());
         self.find_patterns(line.as_bytes(), &mut spans);
         // A pattern may recognize a secret by the text around it, which a field that was extracted from the line lacks.
-        let known: BTreeSet<&[u8]> =
+        let mut known: BTreeSet<&[u8]> =
             spans.iter().map(|span| &line.as_bytes()[span.clone()]).filter(|secret| !is_keyword(secret)).collect();
         self.find_builtins(line.as_bytes(), &mut spans);
-        self.find_named_values(record, &known, &mut spans);
+        let of_fields = self.find_named_values(record, &known, &mut spans);
+        known.extend(of_fields.iter().map(Vec::as_slice));
         spans.extend((self.tokens && is_key_material(line.as_bytes())).then_some(0..line.len()));
         let redacted_line = (!spans.is_empty()).then(|| self.replace(line.as_str(), spans));
         let has_patterns = !self.patterns.is_empty() || self.keys.is_some();
@@ -175,6 +176,18 @@ fn occurrences<'t>(text: &'t [u8], secret: &'t [u8]) -> impl Iterator<Item = Ran
     memmem::find_iter(text, secret).map(|at| at..at + secret.len())
 }
 
+/// Returns true for a value that cannot recur by chance, unlike a word or a number, such as the value of `token_type` or `token_count`.
+fn is_unique(value: &[u8]) -> bool {
+    value.len() >= LONG_SECRET_BYTES_MIN
+        && !value.iter().all(|byte| byte.is_ascii_alphabetic() || b"_- ".contains(byte))
+        && !value.iter().all(|byte| byte.is_ascii_digit() || b"+-.,:/ eETZ".contains(byte))
+}
+
+/// Finds a secret where it is a word. A unique one may also adjoin letters, such as those of an escape.
+fn repetitions<'t>(text: &'t [u8], secret: &'t [u8]) -> impl Iterator<Item = Range<usize>> + 't {
+    occurrences(text, secret).filter(|span| is_word(text, span) || is_unique(secret))
+}
+
 /// A short part of a number or an address with points is not a word.
 fn is_word(text: &[u8], span: &Range<usize>) -> bool {
     let is_digit = |at: usize| text.get(at).is_some_and(u8::is_ascii_digit);
@@ -228,13 +241,20 @@ impl RedactStage {
     }
 
     /// Finds the values of secret fields and labels where the line does not name them, as in a row of a table or a sentence.
-    fn find_named_values(&self, record: &PipelineRecord, known: &BTreeSet<&[u8]>, spans: &mut Vec<Range<usize>>) {
-        let Some(keys) = &self.keys else { return };
+    /// Returns the unique ones, which other fields may repeat too.
+    fn find_named_values(
+        &self,
+        record: &PipelineRecord,
+        known: &BTreeSet<&[u8]>,
+        spans: &mut Vec<Range<usize>>,
+    ) -> Vec<Vec<u8>> {
+        let mut unique = Vec::new();
+        let Some(keys) = &self.keys else { return unique };
         let line = record.record.line.as_bytes();
         spans.extend(record.key_of_line().filter(|key| self.redacts(key.as_str())).map(|_| 0..line.len()));
         if !known.is_empty() {
-            let named = self.distinct_named_values(line).take(REDACTION_SEARCHED_SECRETS_MAX);
-            spans.extend(named.flat_map(|secret| occurrences(line, secret)).filter(|span| is_word(line, span)));
+            let named = self.named_values(line).filter(|value| is_unique(value)).take(REDACTION_SEARCHED_SECRETS_MAX);
+            spans.extend(named.flat_map(|secret| occurrences(line, secret)));
         }
         let fields = record.record.metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         let labels = record.labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
@@ -245,8 +265,10 @@ impl RedactStage {
                 && keys.is_in_name(name)
                 && !self.is_exempt(name)
         }) {
-            spans.extend(occurrences(line, value).filter(|span| is_word(line, span)));
+            spans.extend(repetitions(line, value));
+            unique.extend(is_unique(value).then(|| value.to_vec()));
         }
+        unique
     }
 
     fn redact_value(&self, name: &[u8], value: &[u8], known: &BTreeSet<&[u8]>) -> Option<String> {
@@ -278,7 +300,7 @@ impl RedactStage {
     }
 
     fn redact_labels(&self, labels: &Labels, sent: &Labels, known: &BTreeSet<&[u8]>) -> Option<Labels> {
-        let long = known.iter().copied().filter(|secret| secret.len() >= LABEL_SECRET_BYTES_MIN).collect();
+        let long = known.iter().copied().filter(|secret| secret.len() >= LONG_SECRET_BYTES_MIN).collect();
         let known_in = |name, value| match Some(value) {
             value if labels.get(SERVICE_LABEL) == value => &NOTHING_KNOWN,
             value if sent.get(name) == value => &long,
