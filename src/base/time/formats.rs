@@ -544,14 +544,14 @@ impl<'a> TimestampParser<'a> {
         // Java and .NET write a narrow no-break space here since Unicode CLDR 42.
         self.0 = self.0.strip_prefix("\u{202f}".as_bytes()).unwrap_or(self.0);
         self.skip(b' ');
-        if let [half @ (b'a' | b'p'), b'.', rest @ ..] = self.0
-            && let Some(rest) = ["", " ", "\u{a0}", "\u{202f}"]
-                .iter()
-                .find_map(|space| rest.strip_prefix(space.as_bytes())?.strip_prefix(b"m."))
+        if let [half @ (b'a' | b'p' | b'A' | b'P'), b'.', rest @ ..] = self.0
+            && let Some(rest) = ["", " ", "\u{a0}", "\u{202f}"].iter().find_map(|space| {
+                rest.strip_prefix(space.as_bytes())?.strip_prefix(if half.is_ascii_lowercase() { b"m." } else { b"M." })
+            })
             && rest.first().is_none_or(|next| !next.is_ascii_alphanumeric())
         {
             self.0 = rest;
-            return Some(*half == b'p');
+            return Some(half.eq_ignore_ascii_case(&b'p'));
         }
         let word = if matches!(self.0, [_, b'm' | b'M', ..]) { self.word() } else { b"" };
         let half = match word {
@@ -598,8 +598,11 @@ impl<'a> TimestampParser<'a> {
             b"Africa", b"America", b"Asia", b"Atlantic", b"Australia", b"Europe", b"Indian", b"Pacific", b"US", b"Canada", b"Brazil", b"Etc",
         ];
         // PHP ends its bracketed time with the name that it was configured with.
-        const COUNTRIES: [&[u8]; 9] =
-            [b"PRC", b"ROC", b"ROK", b"Japan", b"Hongkong", b"Singapore", b"Israel", b"Turkey", b"Poland"];
+        #[rustfmt::skip]
+        const COUNTRIES: [&[u8]; 19] = [
+            b"Cuba", b"Egypt", b"Eire", b"GB", b"Hongkong", b"Iceland", b"Iran", b"Israel", b"Jamaica", b"Japan", b"Libya", b"NZ", b"PRC",
+            b"Poland", b"Portugal", b"ROC", b"ROK", b"Singapore", b"Turkey",
+        ];
         (self.0.starts_with(b"/") && AREAS.contains(&area) || self.0.starts_with(b"]") && COUNTRIES.contains(&area))
             .then_some(())?;
         let is_in_name = |byte: &&u8| {
@@ -729,7 +732,7 @@ mod tests {
     fn common_logger_formats_are_parsed() {
         for (text, want) in [
             ("2026-12-21T20:00:00Z", AT),
-            ("2026-12-21 08:00:00 p.m.", AT),
+            ("2026-12-21 08:00:00 P.M.", AT),
             ("2026-12-21 8:00:00\u{202f}p.\u{a0}m.", AT),
             ("2026年 12月 22日 星期二 04:00:00 CST", AT), // `date` in China
             ("22-Dec-2026 04:00:00 Etc/GMT-8", AT),

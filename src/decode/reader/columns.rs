@@ -67,9 +67,12 @@ fn is_name(cell: &SharedText) -> bool {
 fn is_time_name(name: &SharedText) -> bool {
     let lower = name.as_str().to_ascii_lowercase();
     let has_word = lower.split([' ', '_', '-', '.', '(']).any(|word| matches!(word, "time" | "date" | "timestamp"));
-    let is_east_asian =
-        ["时间", "時間", "日期", "日時", "時刻", "시간", "일시"].iter().any(|word| lower.contains(word));
-    has_word || is_east_asian || has_time_role(name)
+    has_word || has_time_role(name)
+}
+
+fn is_time_in_any_language(name: &SharedText) -> bool {
+    is_time_name(name)
+        || ["时间", "時間", "日期", "日時", "時刻", "시간", "일시"].iter().any(|word| name.as_str().contains(word))
 }
 
 /// A row may also have the dates of other events, such as a registration.
@@ -158,8 +161,16 @@ impl TableColumns {
     fn find_time(&self, cells: &[SharedText], time_context: &TimestampDefaults) -> Option<(TimeColumn, bool)> {
         let named =
             |wanted: &str| self.names.iter().position(|name| name.as_bytes().eq_ignore_ascii_case(wanted.as_bytes()));
-        let pairs =
-            [("date", "time"), ("date-local", "time-local"), ("日期", "时间"), ("日期", "時間"), ("日付", "時刻")];
+        let pairs = [
+            ("date", "time"),
+            ("date-local", "time-local"),
+            ("日期", "时间"),
+            ("日期", "時間"),
+            ("日付", "時刻"),
+            ("日付", "時間"),
+            ("날짜", "시간"),
+            ("event date", "event time"),
+        ];
         let pair = pairs.into_iter().find_map(|(date, time)| named(date).zip(named(time)));
         let pair = pair.map(|(date, time)| TimeColumn::Pair { date, time });
         let mut by_name: Vec<usize> = (0..self.names.len()).filter(|at| is_time_name(&self.names[*at])).collect();
@@ -175,7 +186,8 @@ impl TableColumns {
             column @ (TimeColumn::One(_) | TimeColumn::Pair { .. }) => return Some((column, false)),
         };
         let others: Vec<_> = dated.filter(|column| *column != TimeColumn::One(first)).collect();
-        let is_clear = others.is_empty() && (0..self.names.len()).all(|at| is_named(at, is_time_name) == (at == first));
+        let is_clear =
+            others.is_empty() && (0..self.names.len()).all(|at| is_named(at, is_time_in_any_language) == (at == first));
         let is_of_event = |column: &TimeColumn| matches!(column, TimeColumn::One(at) if is_named(*at, is_event_name));
         let of_event = [TimeColumn::One(first)].into_iter().chain(others).find(is_of_event);
         Some((of_event.unwrap_or(TimeColumn::One(first)), !is_clear))

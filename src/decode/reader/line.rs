@@ -156,6 +156,7 @@ fn search_plain(line: &[u8], time_context: &TimestampDefaults) -> Option<(Parsed
 /// Returns true if the last word of `text` is an ordinary one, and is neither its first, a level nor the main thread.
 fn ends_in_sentence(text: &[u8]) -> bool {
     let text = text.trim_ascii_end();
+    let text = text.strip_suffix(b":").unwrap_or(text);
     let (before, word) = text
         .split_at(text.iter().rposition(|byte| byte.is_ascii() && !byte.is_ascii_lowercase()).map_or(0, |at| at + 1));
     let is_apart = matches!(before, [.., b' ' | b':']) || !word.is_ascii() && !before.is_empty();

@@ -105,6 +105,7 @@ fn a_date_in_a_sentence_is_a_time_only_if_the_lines_of_the_file_agree() {
     );
     assert_eq!(times("[INFO] 订单创建于[@]已取消\nfetch it"), [None; 2]);
     assert_eq!(times("fetch range [@, @]"), [None]);
+    assert_eq!(times("INFO certificate expires: [@]\nINFO ok"), [None; 2]);
     assert_eq!(times("web app [@] a\nweb app [@] b\nweb app [@] c"), [None, Some(0), Some(0)]);
     assert_eq!(times("WARNING: old flag\nINFO main [@] a"), [None, Some(0)]);
 }
@@ -126,6 +127,8 @@ fn a_table_with_several_dates_takes_that_of_the_event_and_names_its_guess() {
         ("用户,开始时间,结束时间\n张三,@,", Some("开始时间")),
         ("id,created_at,updated_at\n1,@,2026-12-21 20:10:00", Some("created_at")),
         ("日期,时间,操作\n2026-12-21,20:00:00,删除", None),
+        ("ts_utc,user,失效时间\n@,张三,2026-12-01 10:00:00", Some("ts_utc")),
+        ("Event Date,Event Time,user\n2026-12-21,20:00:00,ann", None),
         ("用户,时间,操作\n张三,@,删除", None),
         ("id,timestamp,seen\n1,@,2026-12-21 20:10:00", None),
     ] {
