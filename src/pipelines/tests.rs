@@ -824,14 +824,22 @@ fn only_a_value_that_cannot_recur_by_chance_is_replaced_without_its_key() {
     ] {
         assert_eq!(redacted(&redact, line), expected);
     }
-    let output = run_split(ALL, "ok", &[("args", "login hunter22"), ("password", "hunter22")]);
-    assert!(shown(&output)[0].contains(" args=login [REDACTED] "), "{:?}", shown(&output));
+    for stages in [ALL.to_owned(), format!("{{kind='logql', query='| drop password'}}, {ALL}")] {
+        let shown = shown(&run_split(&stages, "ok", &[("args", "login hunter22"), ("password", "hunter22")])).concat();
+        assert!(shown.contains(" args=login [REDACTED]"), "{shown}");
+    }
 }
 
 #[test]
-fn a_label_of_the_sender_is_not_changed_because_it_equals_a_short_secret() {
-    let mut sent = stream(&["pin=1 password=prod"], &[]);
-    sent[0].labels = Labels::new([("cluster", "prod-eu-west"), ("env", "prod"), ("service_name", "s"), ("shard", "1")]);
+fn a_label_of_the_sender_is_not_changed_because_it_equals_a_short_secret_or_a_secret_field() {
+    let mut sent = stream(&["pin=1 password=prod"], &[("cookie_domain", "web-01.prod")]);
+    sent[0].labels = Labels::new([
+        ("cluster", "prod-eu-west"),
+        ("env", "prod"),
+        ("host", "web-01.prod"),
+        ("service_name", "s"),
+        ("shard", "1"),
+    ]);
     assert_eq!(pipeline(ALL).apply(&sent, &BOUNDS).unwrap().0[0].labels, sent[0].labels);
 }
 

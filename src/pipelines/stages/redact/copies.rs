@@ -1,6 +1,7 @@
 //! Follows the secrets that a `logql` stage has parted from their keys, as `| label_format x=password` does.
 //!
-//! A field or label that no stage has written can equal such a secret only by chance, and stays.
+//! A field or label that no stage has written can equal such a secret by chance, and stays, unless it is a field and the
+//! secret is unique.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -79,14 +80,19 @@ impl RedactStage {
         }
         let redacted = |name: &str, value: &str| {
             let mut spans = find(&copied, value.as_bytes());
-            let unique = of_fields.iter().filter(|secret| is_unique(secret));
-            spans.extend(unique.flat_map(|secret| occurrences(value.as_bytes(), secret)));
             spans.extend(secrets.contains(value.as_bytes()).then_some(0..value.len()));
             (!spans.is_empty() && !self.is_exempt(name.as_bytes())).then(|| self.replace(value, spans))
         };
         for (name, value) in record.metadata.iter_mut().filter(|field| !sent.metadata.contains(field)) {
             if let Some(redacted) = redacted(name.as_str(), value.as_str()) {
                 (*value, *is_redacted) = (redacted.into(), true);
+            }
+        }
+        let unique: BTreeSet<&[u8]> = of_fields.iter().copied().filter(|secret| is_unique(secret)).collect();
+        for (name, value) in &mut record.metadata {
+            let spans = find(&unique, value.as_bytes());
+            if !spans.is_empty() && !self.is_exempt(name.as_bytes()) {
+                (*value, *is_redacted) = (self.replace(value.as_str(), spans).into(), true);
             }
         }
         let of_label = |(name, value)| (sent_labels.get(name) != Some(value)).then(|| redacted(name, value)).flatten();

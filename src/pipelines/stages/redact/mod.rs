@@ -95,11 +95,12 @@ impl Stage for RedactStage {
         let (line, mut spans) = (&record.record.line, Vec::new());
         self.find_patterns(line.as_bytes(), &mut spans);
         // A pattern may recognize a secret by the text around it, which a field that was extracted from the line lacks.
-        let mut known: BTreeSet<&[u8]> =
+        let of_line: BTreeSet<&[u8]> =
             spans.iter().map(|span| &line.as_bytes()[span.clone()]).filter(|secret| !is_keyword(secret)).collect();
         self.find_builtins(line.as_bytes(), &mut spans);
-        let of_fields = self.find_named_values(record, &known, &mut spans);
-        known.extend(of_fields.iter().map(Vec::as_slice));
+        let of_fields = self.find_named_values(record, &of_line, &mut spans);
+        // A field such as `secret_namespace` may repeat a label, so its value is searched only in other fields.
+        let known: BTreeSet<&[u8]> = of_line.iter().copied().chain(of_fields.iter().map(Vec::as_slice)).collect();
         spans.extend((self.tokens && is_key_material(line.as_bytes())).then_some(0..line.len()));
         let redacted_line = (!spans.is_empty()).then(|| self.replace(line.as_str(), spans));
         let has_patterns = !self.patterns.is_empty() || self.keys.is_some();
@@ -131,9 +132,9 @@ impl Stage for RedactStage {
             }
         }
         let sent_labels = record.earlier.first().map_or(&record.labels, |(labels, _)| labels);
-        let redact = || self.redact_labels(&record.labels, sent_labels, &known);
+        let redact = || self.redact_labels(&record.labels, sent_labels, &of_line);
         if let Some(labels) =
-            if known.is_empty() { context.relabelled.get(&record.labels, redact).clone() } else { redact() }
+            if of_line.is_empty() { context.relabelled.get(&record.labels, redact).clone() } else { redact() }
         {
             (record.labels, record.is_redacted) = (labels, true);
         }
