@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
-use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
+use encoding_rs::{Encoding, ISO_2022_JP, UTF_8, WINDOWS_1252};
 use millpond_base::limits::READ_BYTES_MAX;
 
 /// With fewer bytes outside ASCII, detection is often wrong.
@@ -70,6 +70,11 @@ fn non_ascii(text: &[u8]) -> usize {
     text.iter().filter(|byte| !byte.is_ascii()).count()
 }
 
+/// Returns true if ASCII text switches to Japanese, as ISO-2022-JP does.
+fn has_shift(text: &[u8]) -> bool {
+    memchr::memchr_iter(0x1b, text).any(|at| matches!(text[at + 1..], [b'$', b'B' | b'@', ..]))
+}
+
 /// Returns true for UTF-8, also if it was cut within a character.
 fn is_mostly_utf8(line: &[u8]) -> bool {
     let invalid: usize = line.utf8_chunks().map(|chunk| usize::from(!chunk.invalid().is_empty())).sum();
@@ -109,7 +114,8 @@ impl LegacyDecoder {
     pub fn decode(&mut self, chunk: Bytes, is_end: bool) -> Bytes {
         let mut chunk =
             if self.rest.is_empty() { chunk } else { [&std::mem::take(&mut self.rest), &*chunk].concat().into() };
-        if chunk.is_ascii() {
+        let is_shifted = has_shift(&chunk) || !is_end && matches!(*chunk, [.., 0x1b] | [.., 0x1b, b'$']);
+        if chunk.is_ascii() && !is_shifted {
             return chunk;
         }
         if !is_end {
@@ -118,7 +124,7 @@ impl LegacyDecoder {
             let last = memchr::memrchr(b'\n', &chunk).or_else(|| (chunk.len() > READ_BYTES_MAX).then(forced));
             self.rest = chunk.split_off(last.map_or(0, |last| last + 1)).into();
         }
-        if self.encoding.is_none() && std::str::from_utf8(&chunk).is_ok() {
+        if self.encoding.is_none() && !is_shifted && std::str::from_utf8(&chunk).is_ok() {
             return chunk;
         }
         let lines = chunk.split_inclusive(|byte| *byte == b'\n');
@@ -128,6 +134,9 @@ impl LegacyDecoder {
         let mut text = String::with_capacity(2 * chunk.len());
         for line in lines {
             let encoding = self.encoding_of(line);
+            if encoding == ISO_2022_JP {
+                self.note(EncodingNotice::Detected(encoding.name()));
+            }
             let (line, has_errors) = encoding.decode_without_bom_handling(line);
             if has_errors {
                 self.note(EncodingNotice::Invalid(encoding.name()));
@@ -138,6 +147,9 @@ impl LegacyDecoder {
     }
 
     fn encoding_of(&self, line: &[u8]) -> &'static Encoding {
+        if !self.is_given && has_shift(line) && !ISO_2022_JP.decode_without_bom_handling(line).1 {
+            return ISO_2022_JP;
+        }
         let applies = |legacy: &&'static Encoding| {
             if self.is_given {
                 true
@@ -204,6 +216,18 @@ mod tests {
             assert_eq!(
                 decoded(None, &mixed, usize::MAX),
                 (format!("{text}这是另一个程序\ncafé\n25°C\nошибка"), vec![EncodingNotice::Detected(name)])
+            );
+        }
+    }
+
+    #[test]
+    fn japanese_in_seven_bits_is_detected_in_chunks_of_any_size() {
+        let (text, colored) = ("ERROR 表示に失敗しました (7)\n", "\x1b[31mERROR\x1b[0m x\n");
+        let bytes = [&*ISO_2022_JP.encode(text).0, colored.as_bytes()].concat();
+        for chunk in 1..bytes.len() {
+            assert_eq!(
+                decoded(None, &bytes, chunk),
+                ([text, colored].concat(), vec![EncodingNotice::Detected("ISO-2022-JP")])
             );
         }
     }

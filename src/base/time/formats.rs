@@ -594,8 +594,9 @@ impl<'a> TimestampParser<'a> {
     /// Parses the rest of an IANA zone name whose `area` was just consumed, and returns its offset at `time`.
     fn region(&mut self, area: &[u8], time: &TimestampParts) -> Option<i64> {
         #[rustfmt::skip]
-        const AREAS: [&[u8]; 12] = [
+        const AREAS: [&[u8]; 16] = [
             b"Africa", b"America", b"Asia", b"Atlantic", b"Australia", b"Europe", b"Indian", b"Pacific", b"US", b"Canada", b"Brazil", b"Etc",
+            b"Antarctica", b"Arctic", b"Chile", b"Mexico",
         ];
         // PHP ends its bracketed time with the name that it was configured with.
         #[rustfmt::skip]
@@ -747,9 +748,10 @@ mod tests {
             ("2026-12-22 03:00:00 +07", AT),
             ("2026-12-22 04:00:00 GMT+8", AT),
             ("21-Dec-2026 21:00:00 Europe/Berlin", AT), // PHP
-            ("2026 Dec 21 20:00:00 UTC", AT),           // NX-OS
-            ("2026-12-21\t20:00:00", AT),               // CloudFront
-            ("2026/12/21 - 20:00:00", AT),              // Gin
+            ("21-Dec-2026 14:00:00 Mexico/General", AT),
+            ("2026 Dec 21 20:00:00 UTC", AT), // NX-OS
+            ("2026-12-21\t20:00:00", AT),     // CloudFront
+            ("2026/12/21 - 20:00:00", AT),    // Gin
             ("Dec 21, 2026, 8:00:00\u{202f}PM", AT),
             ("12/21/2026 8:00:00 PM", AT),                     // .NET in the United States
             ("21/Dec/2026:21:00:00 +0100", AT),                // nginx, Apache
