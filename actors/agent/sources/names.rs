@@ -16,13 +16,13 @@ static PASSING: LazyLock<Regex> = LazyLock::new(|| {
 
 /// A number that the word before it shows to be a task's. Others may name a host or a port.
 static NUMBERED_TASK: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(r"(?i-u)(?:\b(?:build|job|run|slurm|task)(?:[-_.]|s/)|(?u:任务|作业|ジョブ|タスク|작업)[-_.]?)\d{3,}\b")
+    Regex::new(r"(?i-u)(?:\b(?:build|job|run|slurm|task)(?:[-_.]|s/)|(?u:任务|作业|ジョブ|タスク|작업)[-_.]?)\d{3,}(?:_\d+)?\b")
         .expect("a valid pattern")
 });
 
-/// The suffix of a pod of a Kubernetes deployment, whose alphabet has no vowels.
+/// The suffix of a pod of a Kubernetes deployment or cron job, whose alphabet has no vowels.
 static POD_SUFFIX: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(r"(?-u)-[4-9bcdf]{8,10}-[b-df-hj-np-tv-xz24-9]{5}(?:[._/]|$)").expect("a valid pattern")
+    Regex::new(r"(?-u)-(?:[4-9bcdf]{8,10}|[23]\d{7})-[b-df-hj-np-tv-xz24-9]{5}(?:[._/]|$)").expect("a valid pattern")
 });
 
 /// Endings that compressors and rotation tools add.
@@ -108,7 +108,8 @@ pub(super) fn without_ids(path: &str) -> String {
     }
     kept.push_str(&path[from..]);
     for task in Vec::from_iter(NUMBERED_TASK.find_iter(&kept)).into_iter().rev() {
-        let word = kept[task.range()].trim_end_matches(|last: char| last.is_ascii_digit()).len();
+        let word = kept[task.range()].trim_end_matches(|last: char| last.is_ascii_digit() || last == '_').len();
+        let word = word + usize::from(kept[task.start() + word..].starts_with('_'));
         kept.replace_range(task.start() + word..task.end(), "*");
     }
     for pod in Vec::from_iter(POD_SUFFIX.find_iter(&kept)).into_iter().rev() {
@@ -152,6 +153,9 @@ mod tests {
         for (path, general) in [
             ("/任务123456.log", "/任务*.log"),
             ("/jobs/a/builds/1234/log", "/jobs/a/builds/*/log"),
+            ("/slurm-123456_7.out", "/slurm-*.out"),
+            ("/job_123456.log", "/job_*.log"),
+            ("/backup-29987654-x2k4p.log", "/backup-*.log"),
             ("/worker-7d9f8b6c5d-x2k4p.log", "/worker-*.log"),
             (
                 "/application_1797883200000_0001/container_1797883200000_0001_01_000002/stderr",
