@@ -831,6 +831,43 @@ fn only_a_value_that_cannot_recur_by_chance_is_replaced_without_its_key() {
 }
 
 #[test]
+fn a_secret_within_a_field_leaves_the_line_too() {
+    for field in [("url", "/login?password=hunter22&a=1"), ("authorization", "Bearer hunter22")] {
+        let shown = shown(&run_split(ALL, "hunter22 is refused", &[field, ("args", "-p hunter22")])).concat();
+        assert!(shown.contains("[REDACTED] is refused") && !shown.contains("hunter"), "{shown}");
+    }
+}
+
+#[test]
+fn a_raw_line_loses_the_credentials_that_it_repeats_and_an_error_keeps_its_address() {
+    for member in [r#""authorization":"Bearer hunter2""#, r#""password":"hunter2""#] {
+        let line = format!(r#"{{"msg":"hunter2 is refused",{member}}}"#);
+        for query in ["| decolorize", "| json"] {
+            let shown = shown(&run(&format!("{{kind='logql', query='{query}'}}, {ALL}"), &[&line], &[])).concat();
+            assert!(!shown.contains("hunter"), "{shown}");
+        }
+    }
+    for peer in ["https://auth.example/a", "auth.example:443"] {
+        let fields = [("peer", peer), ("error", &format!("get password: {peer} refused"))];
+        let shown = shown(&run_split(ALL, peer, &fields)).concat();
+        assert_eq!(shown.matches(peer).count(), 2, "{shown}");
+    }
+}
+
+#[test]
+fn a_parsed_field_that_equals_a_secret_by_chance_stays() {
+    for (parser, line) in [("logfmt", "token_count=@ retries=@"), ("json", r#"{"token_count": @, "retries": @}"#)] {
+        for number in ["1", "1500"] {
+            let query = format!("{{kind='logql', query='| {parser} | label_format copy=\"{{{{.token_count}}}}\"'}}");
+            let stages = format!("{query}, {{kind='redact', fields=['token'], with='#'}}");
+            let shown = shown(&run(&stages, &[&line.replace('@', number)], &[])).concat();
+            let fields = shown.split_once(" |").unwrap().1;
+            assert!(fields.contains(&format!(" retries={number}")) && fields.contains(" copy=#"), "{shown}");
+        }
+    }
+}
+
+#[test]
 fn a_label_of_the_sender_is_not_changed_because_it_equals_a_short_secret_or_a_secret_field() {
     let mut sent = stream(&["pin=1 password=prod"], &[("cookie_domain", "web-01.prod")]);
     sent[0].labels = Labels::new([

@@ -10,8 +10,8 @@ use millpond_base::limits::REDACTION_SEARCHED_SECRETS_MAX;
 use millpond_base::record::SharedText;
 
 use super::{
-    NOTHING_KNOWN, RedactStage, SEARCHED_SECRET_BYTES_MIN, is_keyword, is_unique, is_word, occurrences, repetitions,
-    with_values,
+    NOTHING_KNOWN, RedactStage, SEARCHED_SECRET_BYTES_MIN, credentials, is_keyword, is_stated, is_unique, is_word,
+    occurrences, repetitions, with_values,
 };
 use crate::record::PipelineRecord;
 use crate::stages::Stage as _;
@@ -59,7 +59,7 @@ impl RedactStage {
                 secrets.extend(spans.into_iter().map(|span| &text[span]));
             }
         }
-        of_fields.extend(named.iter().filter(|value| is_unique(value)).take(REDACTION_SEARCHED_SECRETS_MAX));
+        of_fields.extend(named.iter().copied().flat_map(credentials).take(REDACTION_SEARCHED_SECRETS_MAX));
         secrets.append(&mut named);
         let copied = copied
             .iter()
@@ -73,7 +73,13 @@ impl RedactStage {
         let line = record.line.as_bytes();
         let mut spans = if sent.line == *searched_line { Vec::new() } else { find(&copied, line) };
         // A stage may have removed or renamed the field, and left its value in the line.
-        let words = of_fields.union(&copied).filter(|secret| is_distinct(secret)).chain(&captured);
+        let is_searched = |secret: &&&[u8]| {
+            is_distinct(secret)
+                && (is_unique(secret)
+                    || sent.line != *searched_line
+                    || self.is_unnamed_in(sent.line.as_bytes(), secret))
+        };
+        let words = of_fields.union(&copied).filter(is_searched).chain(&captured);
         spans.extend(words.flat_map(|secret| repetitions(line, secret)));
         if !spans.is_empty() {
             (record.line, *is_redacted) = (self.replace(record.line.as_str(), spans).into(), true);
@@ -84,7 +90,9 @@ impl RedactStage {
             (!spans.is_empty() && !self.is_exempt(name.as_bytes())).then(|| self.replace(value, spans))
         };
         for (name, value) in record.metadata.iter_mut().filter(|field| !sent.metadata.contains(field)) {
-            if let Some(redacted) = redacted(name.as_str(), value.as_str()) {
+            if let Some(redacted) = redacted(name.as_str(), value.as_str())
+                && !is_stated(record.line.as_str(), name.as_str(), value.as_str())
+            {
                 (*value, *is_redacted) = (redacted.into(), true);
             }
         }

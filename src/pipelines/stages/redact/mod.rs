@@ -30,6 +30,8 @@ use crate::record::{PipelineRecord, is_named};
 
 /// Shorter secrets are replaced in fields only as a whole value, because they would match by chance.
 const SEARCHED_SECRET_BYTES_MIN: usize = 4;
+/// A shorter mix of letters and digits is often a name, such as `http2`.
+const UNIQUE_BYTES_MIN: usize = 6;
 /// A shorter secret can recur by chance. That must not change a label of the sender, by which access rules select the record.
 const LONG_SECRET_BYTES_MIN: usize = 8;
 /// The fields that ingest copies from a line of an access log, and that can hold a part of a secret.
@@ -119,7 +121,10 @@ impl Stage for RedactStage {
                 (!known.is_empty() && redacted_line.as_ref().is_some_and(has_left))
                     .then(|| self.with.as_str().to_owned())
             };
-            if let Some(redacted) = self.redact_value(name.as_bytes(), value.as_bytes(), &known).or_else(as_copy) {
+            let is_public = known.contains(value.as_bytes())
+                && is_stated(redacted_line.as_deref().unwrap_or(line.as_str()), name.as_str(), value.as_str());
+            let known = if is_public { &NOTHING_KNOWN } else { &known };
+            if let Some(redacted) = self.redact_value(name.as_bytes(), value.as_bytes(), known).or_else(as_copy) {
                 (*value, record.is_redacted) = (redacted.into(), true);
             }
             let mut spans = Vec::new();
@@ -179,9 +184,32 @@ fn occurrences<'t>(text: &'t [u8], secret: &'t [u8]) -> impl Iterator<Item = Ran
 
 /// Returns true for a value that cannot recur by chance, unlike a word or a number, such as the value of `token_type` or `token_count`.
 fn is_unique(value: &[u8]) -> bool {
-    value.len() >= LONG_SECRET_BYTES_MIN
+    value.len() >= UNIQUE_BYTES_MIN
         && !value.iter().all(|byte| byte.is_ascii_alphabetic() || b"_- ".contains(byte))
         && !value.iter().all(|byte| byte.is_ascii_digit() || b"+-.,:/ eETZ".contains(byte))
+}
+
+/// Returns what is worth searching elsewhere of the value of a key: the value, and what follows a scheme such as `Bearer`. An address is
+/// left out, because it is rather the cause in an error such as `cannot get token: ..`.
+fn credentials(value: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let scheme = value.iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
+    let after_scheme = value[scheme..].strip_prefix(b" ").filter(|rest| !rest.contains(&b' '));
+    let is_address = |text: &[u8]| {
+        let has_port = text.contains(&b'.') && text.windows(2).any(|pair| pair[0] == b':' && pair[1].is_ascii_digit());
+        has_port || text.starts_with(b"/") || memmem::find(text, b"://").is_some()
+    };
+    [value].into_iter().chain(after_scheme).filter(move |text| is_unique(text) && !is_address(text))
+}
+
+/// Returns true if a redacted line still has a field under its own name, so that the field equals a secret only by chance.
+fn is_stated(line: &str, name: &str, value: &str) -> bool {
+    let (text, member) = (line.as_bytes(), name.rsplit(['.', '_']).next().unwrap_or(name));
+    let is_key = |key: &str| key.ends_with(name) || key.strip_suffix(member).is_some_and(|rest| rest.ends_with('"'));
+    let is_pair = |span: Range<usize>| {
+        let before = line[..span.start].trim_end_matches(['"', ' ']).strip_suffix(['=', ':']);
+        is_word(text, &span) && before.is_some_and(|before| is_key(before.trim_end_matches('"')))
+    };
+    !value.is_empty() && !is_unique(value.as_bytes()) && occurrences(text, value.as_bytes()).any(is_pair)
 }
 
 /// Finds a secret where it is a word. A unique one may also adjoin letters, such as those of an escape.
@@ -254,20 +282,28 @@ impl RedactStage {
         let line = record.record.line.as_bytes();
         spans.extend(record.key_of_line().filter(|key| self.redacts(key.as_str())).map(|_| 0..line.len()));
         if !known.is_empty() {
-            let named = self.named_values(line).filter(|value| is_unique(value)).take(REDACTION_SEARCHED_SECRETS_MAX);
+            let named = self.named_values(line).flat_map(credentials).take(REDACTION_SEARCHED_SECRETS_MAX);
             spans.extend(named.flat_map(|secret| occurrences(line, secret)));
         }
         let fields = record.record.metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         let labels = record.labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
-        for (_, value) in fields.chain(labels).filter(|(name, value)| {
-            !value.is_empty()
-                && !is_keyword(value)
-                && !known.contains(value)
-                && keys.is_in_name(name)
-                && !self.is_exempt(name)
-        }) {
-            spans.extend(repetitions(line, value));
-            unique.extend(is_unique(value).then(|| value.to_vec()));
+        for (name, value) in fields.chain(labels) {
+            let is_secret = keys.is_in_name(name);
+            let named = self.named_values(value).chain(is_secret.then_some(value));
+            let mut parts = named.flat_map(credentials).peekable();
+            if !is_secret && parts.peek().is_none() || self.is_exempt(name) {
+                continue;
+            }
+            if is_secret && !value.is_empty() && !is_keyword(value) && !known.contains(value) {
+                spans.extend(repetitions(line, value));
+                unique.extend(is_unique(value).then(|| value.to_vec()));
+            }
+            for part in
+                parts.filter(|part| *part != value).take(REDACTION_SEARCHED_SECRETS_MAX.saturating_sub(unique.len()))
+            {
+                spans.extend(occurrences(line, part));
+                unique.push(part.to_vec());
+            }
         }
         unique
     }
