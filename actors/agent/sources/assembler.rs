@@ -110,8 +110,8 @@ impl Assembler {
         self.outputs[ORDINARY].reader.as_ref().map_or(0, |reader| reader.quoted_dates())
     }
 
-    pub(super) fn time_column_notice(&self) -> Option<String> {
-        self.outputs[ORDINARY].reader.as_ref()?.time_column_notice()
+    pub(super) fn time_notice(&self) -> Option<String> {
+        self.outputs[ORDINARY].reader.as_ref()?.time_notice()
     }
 
     pub(super) fn is_table(&self) -> bool {

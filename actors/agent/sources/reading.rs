@@ -237,7 +237,7 @@ impl Log {
             turn.sink.report.warn(format!("{}: {notice}", position.origin));
         }
         parser.assembler.feed(position, &text, clock, &mut entries);
-        if let Some(notice) = parser.assembler.time_column_notice() {
+        if let Some(notice) = parser.assembler.time_notice() {
             turn.sink.report.warn(format!("{}: {notice}", position.origin));
         }
         if parser.assembler.quoted_dates() > 0 {

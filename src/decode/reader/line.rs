@@ -6,20 +6,27 @@ use millpond_base::words::is_inside_word;
 
 use super::header::{self, SEARCHED_BYTES};
 use super::parts::LinePart;
-use super::time_layout::{TimeLayout, TimePlace};
+use super::time_layout::TimePlace;
 use super::trace::TraceLineKind;
 use super::unix_time;
 use crate::normalize::{
     LogSeverity, MemberRole, RawRecord, SEVERITIES, role, split_priority, time_of_value, without_colors_at_start,
 };
 
-/// Parses a text line into a record. If a container runtime wrote it, also returns its output (stdout or stderr) and whether it is the last
-/// part of a split line.
+/// Where the time of a record comes from.
+pub(super) enum TimeSource {
+    /// The prefix of a container runtime.
+    Container(LinePart),
+    /// A date in the text, if there is one. The file's layout decides whether it is the time.
+    Text(Option<TimePlace>),
+}
+
+/// Parses a text line into a record.
 pub(super) fn read(
     text: SharedText,
     time_context: &TimestampDefaults,
-    layout: &mut TimeLayout,
-) -> (RawRecord, Option<LinePart>) {
+    is_of_spark: &mut bool,
+) -> (RawRecord, TimeSource) {
     let (line, mut record) = (text.as_bytes(), RawRecord::default());
     let leading = time_context.parse_start(line);
     if let Some((time, length)) = leading
@@ -28,25 +35,19 @@ pub(super) fn read(
         record.time = time;
         record.field("stream", Some(part.output.clone()));
         record.text = SharedText::within(text.buffer(), &text.as_str()[line.len() - rest.len()..]);
-        return (record, Some(part));
+        return (record, TimeSource::Container(part));
     }
     let (severity, rest) = priority(line).map_or((None, line), |(severity, rest)| (Some(severity), rest));
     record.field("severity", severity.map(SharedText::from_static));
     let leading = leading.filter(|_| time_context.format.is_none()).map(|(time, length)| {
-        let of_spark = (time == ParsedTime::Invalid)
-            .then(|| header::of_spark(line, time_context, &mut layout.is_of_spark))
-            .flatten();
+        let of_spark =
+            (time == ParsedTime::Invalid).then(|| header::of_spark(line, time_context, is_of_spark)).flatten();
         let is_cell = matches!(line[length..], [b',' | b';' | b'\t' | b'|', ..]);
         (of_spark.unwrap_or(time), if is_cell { TimePlace::FirstCell } else { TimePlace::Standard })
     });
     let found = leading.or_else(|| search(rest, time_context));
-    if found.is_none() {
-        layout.note_untimed(rest);
-    }
-    record.time =
-        found.filter(|(time, place)| layout.accepts(*time, *place, line)).map_or(ParsedTime::Absent, |(time, _)| time);
-    record.text = text;
-    (record, None)
+    (record.time, record.text) = (found.map_or(ParsedTime::Absent, |(time, _)| time), text);
+    (record, TimeSource::Text(found.map(|(_, place)| place)))
 }
 
 /// Parses the ` stdout F text` that container runtimes write after the timestamp.
@@ -79,10 +80,10 @@ pub(super) fn search(line: &[u8], time_context: &TimestampDefaults) -> Option<(P
         match time_context.parse_start(rest) {
             Some((time, _)) if rest.get(10) == Some(&b'T') => Some((time, TimePlace::Standard)),
             Some((_, length)) if matches!(rest[length..].trim_ascii(), [] | [b'|', ..]) => None,
-            _ => {
-                let time = of_member(rest, time_context).or_else(|| Some(search_plain(rest, time_context)?.0))?;
-                Some((time, TimePlace::Inner))
-            }
+            _ => of_member(rest, time_context).map(|time| (time, TimePlace::Inner)).or_else(|| {
+                let (time, place) = search_plain(rest, time_context)?;
+                Some((time, if place == TimePlace::Sentence { place } else { TimePlace::Inner }))
+            }),
         }
     };
     of_service()
@@ -122,10 +123,9 @@ fn search_plain(line: &[u8], time_context: &TimestampDefaults) -> Option<(Parsed
             b'[' if rest.get(2) == Some(&b'/') && rest.get(11) == Some(&b':') => {
                 at_start(rest, time_context).map(standard)
             }
-            b'[' => at_start(rest, time_context)
-                .map(|time| if ends_in_sentence(&line[..at]) { (time, TimePlace::Sentence) } else { inner(time) }),
+            b'[' => at_start(rest, time_context).map(|time| (time, place_after(&line[..at]))),
             _ => of_key(&line[..at], rest, time_context)
-                .map(|time| if is_logfmt() { standard(time) } else { inner(time) }),
+                .map(|time| (time, if is_logfmt() { TimePlace::Header } else { place_after(&line[..at]) })),
         }
     };
     let is_cut_off = || !line.trim_ascii_end().ends_with(b"}");
@@ -135,9 +135,9 @@ fn search_plain(line: &[u8], time_context: &TimestampDefaults) -> Option<(Parsed
         .or_else(|| of_member(line, time_context).filter(|_| is_cut_off()).map(inner))
         .or_else(|| memchr::memchr2_iter(b'[', b'=', searched).find_map(marked));
     let time = match time {
-        Some((_, TimePlace::Standard | TimePlace::FirstCell)) => time,
+        Some((_, TimePlace::Standard | TimePlace::Header | TimePlace::FirstCell)) => time,
         Some((_, TimePlace::Inner | TimePlace::Sentence)) | None => {
-            header::beside_marker(line, time_context).map(standard).or(time)
+            header::beside_marker(line, time_context).map(|time| (time, TimePlace::Header)).or(time)
         }
     };
     // Ignore a date found in an exception line, because the exception's message may quote any date.
@@ -153,16 +153,29 @@ fn search_plain(line: &[u8], time_context: &TimestampDefaults) -> Option<(Parsed
     })
 }
 
-/// Returns true if the last word of `text` is an ordinary one, and is neither its first, a level nor the main thread.
-fn ends_in_sentence(text: &[u8]) -> bool {
-    let text = text.trim_ascii_end();
-    let text = text.strip_suffix(b":").unwrap_or(text);
-    let (before, word) = text
-        .split_at(text.iter().rposition(|byte| byte.is_ascii() && !byte.is_ascii_lowercase()).map_or(0, |at| at + 1));
-    let is_apart = matches!(before, [.., b' ' | b':']) || !word.is_ascii() && !before.is_empty();
-    !matches!(word, b"" | b"main")
-        && is_apart
-        && LogSeverity::of_word(word).or_else(|| LogSeverity::of_any_language(word)).is_none()
+/// Returns the place of a date that follows `text`. It is in a sentence if that has an ordinary word, which is neither its first, in
+/// brackets, a level nor a name that loggers use.
+fn place_after(text: &[u8]) -> TimePlace {
+    let mut depth = 0_usize;
+    let mut words = text.split_inclusive(|byte| matches!(byte, b' ' | b':' | b'=')).enumerate();
+    let is_sentence = words.any(|(index, word)| {
+        let count = |brackets: &[u8]| word.iter().filter(|byte| brackets.contains(byte)).count();
+        let is_outside = depth == 0;
+        depth = (depth + count(b"[({")).saturating_sub(count(b"])}"));
+        // A logger's name is followed by a colon and the message, without a space.
+        let is_name = word.ends_with(b":") && !text.trim_ascii_end().ends_with(word);
+        let word = word.strip_suffix(b":").or_else(|| word.strip_suffix(b"=")).unwrap_or(word).trim_ascii_end();
+        let is_ordinary = match word {
+            [] | b"main" | b"Main" | b"time" | b"Time" | b"t" | b"ts" | b"timestamp" => false,
+            [first, rest @ ..] if word.is_ascii() => {
+                first.is_ascii_alphabetic() && !rest.is_empty() && rest.iter().all(u8::is_ascii_lowercase)
+            }
+            [.., last] => !last.is_ascii(),
+        };
+        let is_level = || LogSeverity::of_word(word).or_else(|| LogSeverity::of_any_language(word)).is_some();
+        index > 0 && is_outside && !is_name && is_ordinary && !is_level()
+    });
+    if is_sentence { TimePlace::Sentence } else { TimePlace::Inner }
 }
 
 fn at_start(text: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
@@ -180,13 +193,27 @@ fn of_member(text: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime
     })
 }
 
+/// Returns the service that wrote a line of a Compose log. Each has its own format.
+pub(super) fn service(line: &[u8]) -> Option<&[u8]> {
+    let line = without_colors_at_start(line);
+    after_compose_prefix(line)?;
+    line.split(|byte| *byte == b' ').next().filter(|name| LogSeverity::of_any_language(name).is_none())
+}
+
+/// Returns the length of the prefix that `docker compose logs` has put before a line, including the timestamp that `-t` adds.
+pub(super) fn compose_prefix_length(line: &[u8], time_context: &TimestampDefaults) -> usize {
+    let Some(rest) = service(line).and_then(|_| after_compose_prefix(without_colors_at_start(line))) else { return 0 };
+    let time = time_context.parse_start(rest).filter(|(_, length)| *length == "2026-12-21T20:00:00.000000000Z".len());
+    line.len() - rest.len() + time.map_or(0, |(_, length)| rest.len().min(length + 1))
+}
+
 /// Strips the `web-1  | ` of `docker compose logs`.
 fn after_compose_prefix(line: &[u8]) -> Option<&[u8]> {
     let name = line.iter().take(SEARCHED_BYTES).position(|byte| *byte == b' ').filter(|name| *name > 0)?;
     let rest = without_colors_at_start(line[name..].trim_ascii_start().strip_prefix(b"|")?);
     // A name has a letter and no colon, unlike a timestamp.
     (line[..name].iter().any(u8::is_ascii_alphabetic) && !line[..name].contains(&b':')).then_some(())?;
-    Some(without_colors_at_start(rest.strip_prefix(b" ")?))
+    Some(without_colors_at_start(rest.strip_prefix(b" ").or(rest.is_empty().then_some(rest))?))
 }
 
 /// Parses the timestamp in a logfmt pair, given the text before and after its `=`.

@@ -40,12 +40,13 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use self::multiline::MultilineJoiner;
+use self::line::TimeSource;
 pub use self::multiline::MultilineMode;
+use self::multiline::{MultilineJoiner, TextLine};
 use self::parts::{LinePart, PartialContainerLines};
 use self::split::{RecordDelimiting, RecordSlice, RecordSplitter};
 use self::table::{TableReader, TableRowOrText};
-use self::time_layout::TimeLayout;
+use self::time_layout::{SearchedLine, TimeLayout};
 use crate::encoding;
 pub use crate::encoding::{NotTextError, SNIFFED_BYTES, TextEncoding, sniff};
 pub use crate::legacy_encoding::{EncodingNotice, LegacyDecoder, LegacyEncoding};
@@ -226,6 +227,7 @@ impl LogReader {
 
     /// Signals that the current end of the file was reached. Later lines are new, so they do not inherit an earlier timestamp.
     pub fn caught_up(&mut self) {
+        self.decide_layout();
         self.last = ParsedTime::Absent;
     }
 
@@ -249,7 +251,9 @@ impl LogReader {
     /// container runtime has not written its last part.
     pub fn lines_held(&self) -> usize {
         let of_table = self.table.as_ref().and_then(TableReader::first_line);
-        let first = [self.joiner.first_line(), of_table, self.parts.first_line()].into_iter().flatten().min();
+        let of_layout = self.layout.as_ref().and_then(TimeLayout::first_line);
+        let first =
+            [self.joiner.first_line(), of_table, of_layout, self.parts.first_line()].into_iter().flatten().min();
         first.map_or(0, |first| self.splitter.line().saturating_sub(first))
     }
 
@@ -258,8 +262,11 @@ impl LogReader {
         self.layout.as_ref().map_or(0, |layout| layout.unused)
     }
 
-    /// Returns a warning if the input is a table whose timestamp column is a guess.
-    pub fn time_column_notice(&self) -> Option<String> {
+    /// Returns a warning if the place of the timestamps is a guess.
+    pub fn time_notice(&self) -> Option<String> {
+        if self.layout.as_ref().is_some_and(TimeLayout::is_guessed) {
+            return Some("a date after some words is taken for the time, because most lines have one".to_owned());
+        }
         let name = self.table.as_ref()?.guessed_time()?;
         Some(format!("the column {name:?} is taken for the time; if that is wrong, name the right one \"timestamp\""))
     }
@@ -293,6 +300,7 @@ impl LogReader {
 
     fn flush(&mut self, is_end: bool) {
         self.with_table(|table, time_context, out| table.flush(is_end, time_context, out));
+        self.decide_layout();
         while is_end && let Some((entry, output)) = self.parts.take_any() {
             self.push_container_line(entry, output);
         }
@@ -331,15 +339,22 @@ impl LogReader {
         if text.len() <= LINE_BYTES_MAX {
             return self.emit(Err(ReadError { line, column: None, why: ReadErrorKind::TooLong }));
         }
-        let time = Some(self.read_line(text.clone()).0.time).filter(|time| *time != ParsedTime::Absent);
-        self.emit(Ok(RecordAtLine {
-            line,
-            record: RawRecord { time: time.unwrap_or(self.last), text, ..RawRecord::default() },
-        }));
+        self.decide_layout();
+        let time = match self.read_line(text.clone()) {
+            (record, TimeSource::Container(_)) => record.time,
+            (record, TimeSource::Text(place)) => {
+                self.judge(SearchedLine { entry: RecordAtLine { line, record }, place }).record.time
+            }
+        };
+        let time = if time == ParsedTime::Absent { self.last } else { time };
+        self.emit(Ok(RecordAtLine { line, record: RawRecord { time, text, ..RawRecord::default() } }));
     }
 
     fn read_record(&mut self, line: usize, bytes: &Bytes, form: RecordDelimiting) {
         let is_object = form == RecordDelimiting::Objects || bytes.trim_ascii_start().starts_with(b"{");
+        if is_object {
+            self.decide_layout();
+        }
         if self.format == InputFormat::FromFirstRecord {
             self.format = if is_object { InputFormat::Json } else { InputFormat::Text };
         }
@@ -372,26 +387,53 @@ impl LogReader {
         }
     }
 
-    fn read_line(&mut self, text: SharedText) -> (RawRecord, Option<LinePart>) {
-        line::read(text, &self.time_context, self.layout.as_mut().unwrap_or(&mut TimeLayout::default()))
+    fn read_line(&mut self, text: SharedText) -> (RawRecord, TimeSource) {
+        line::read(text, &self.time_context, self.layout.as_mut().map_or(&mut false, |layout| &mut layout.is_of_spark))
     }
 
     fn read_text(&mut self, line: usize, text: SharedText) {
-        let (mut record, part) = self.read_line(text);
-        if let Some(part) = part {
-            return self.take_part(RecordAtLine { line, record }, part);
+        let (record, source) = self.read_line(text);
+        let entry = RecordAtLine { line, record };
+        let line = match source {
+            TimeSource::Container(part) => return self.take_part(entry, part),
+            TimeSource::Text(place) => SearchedLine { entry, place },
+        };
+        let Some(layout) = self.layout.as_mut().filter(|_| self.time_context.format.is_none()) else {
+            return self.push_text(line);
+        };
+        match layout.hold(line) {
+            Some(line) => self.push_text(line),
+            None if layout.can_vote() => self.decide_layout(),
+            None => {}
         }
-        let is_timed = record.time != ParsedTime::Absent;
+    }
+
+    fn decide_layout(&mut self) {
+        for line in self.layout.as_mut().map(TimeLayout::vote).unwrap_or_default() {
+            self.push_text(line);
+        }
+    }
+
+    fn judge(&mut self, line: SearchedLine) -> RecordAtLine {
+        self.layout.as_mut().unwrap_or(&mut TimeLayout::default()).judge(line, self.time_context.now)
+    }
+
+    fn push_text(&mut self, line: SearchedLine) {
+        let RecordAtLine { line, mut record } = self.judge(line);
+        let mut is_timed = record.time != ParsedTime::Absent;
         if is_timed {
             self.last = record.time;
         } else {
             record.time = self.last;
         }
         self.add_fields(&mut record);
-        self.joiner.push(
-            multiline::TextLine { entry: RecordAtLine { line, record }, is_timed, output: None },
-            &mut self.ready,
-        );
+        let text = record.text.as_bytes();
+        let start = if self.joiner.joins_traces() { line::compose_prefix_length(text, &self.time_context) } else { 0 };
+        if start > 0 {
+            is_timed = self.starts_record(&text[start..]);
+        }
+        let entry = RecordAtLine { line, record };
+        self.joiner.push(TextLine { entry, start, is_timed, output: None }, &mut self.ready);
     }
 
     fn add_fields(&self, record: &mut RawRecord) {
@@ -401,6 +443,7 @@ impl LogReader {
     }
 
     fn take_part(&mut self, entry: RecordAtLine, part: LinePart) {
+        self.decide_layout();
         if let Some(whole) = self.parts.join(entry, &part) {
             self.push_container_line(whole, part.output);
         }
@@ -408,13 +451,18 @@ impl LogReader {
 
     fn push_container_line(&mut self, mut entry: RecordAtLine, output: SharedText) {
         self.add_fields(&mut entry.record);
-        let text = entry.record.text.as_bytes();
-        let is_timed = text.starts_with(b"{") || line::search(text, &self.time_context).is_some();
-        self.joiner.push(multiline::TextLine { entry, is_timed, output: Some(output) }, &mut self.ready);
+        let is_timed = self.starts_record(entry.record.text.as_bytes());
+        self.joiner.push(TextLine { entry, start: 0, is_timed, output: Some(output) }, &mut self.ready);
+    }
+
+    /// Returns true if what a container wrote is an object or has a timestamp of its own.
+    fn starts_record(&self, text: &[u8]) -> bool {
+        text.starts_with(b"{") || line::search(text, &self.time_context).is_some()
     }
 
     /// Emits a record or error that cannot be part of a multi-line record, after flushing the lines held before it.
     fn emit(&mut self, found: Result<RecordAtLine, ReadError>) {
+        self.decide_layout();
         self.joiner.flush(&mut self.ready);
         self.ready.push_back(found);
     }

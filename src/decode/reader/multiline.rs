@@ -47,6 +47,8 @@ impl FromStr for MultilineMode {
 #[derive(Debug)]
 pub(super) struct TextLine {
     pub(super) entry: RecordAtLine,
+    /// The length of the prefix that Compose has added, which names a service.
+    pub(super) start: usize,
     /// Whether the line contains a timestamp.
     pub(super) is_timed: bool,
     /// The container's output stream (stdout or stderr), if a container wrote the line.
@@ -55,7 +57,11 @@ pub(super) struct TextLine {
 
 impl TextLine {
     fn bytes(&self) -> &[u8] {
-        self.entry.record.text.as_bytes()
+        &self.entry.record.text.as_bytes()[self.start..]
+    }
+
+    fn service(&self) -> Option<&[u8]> {
+        super::line::service(self.entry.record.text.as_bytes())
     }
 }
 
@@ -119,7 +125,16 @@ impl MultilineJoiner {
         is_open && matches!(&self.mode, MultilineMode::Start(start) if !start.is_match(line))
     }
 
+    pub(super) fn joins_traces(&self) -> bool {
+        matches!(self.mode, MultilineMode::Traces)
+    }
+
     pub(super) fn push(&mut self, line: TextLine, out: &mut RecordOutputQueue) {
+        // Another service's line is not deferred, because what is held back must be the end of the input.
+        let open = self.first.as_ref().or(self.candidates.first());
+        if line.start > 0 && open.is_some_and(|open| open.start > 0 && open.service() != line.service()) {
+            self.flush(out);
+        }
         while self.first.as_ref().or(self.candidates.first()).is_some_and(|open| open.output != line.output) {
             if self.state != StackTraceState::Plain && self.deferred.len() < DEFERRED_MAX {
                 return self.deferred.push(line);
@@ -316,7 +331,8 @@ impl MultilineJoiner {
         // they were not dropped.
         let skipped = if line.output.is_some() { 0 } else { line.entry.line.saturating_sub(self.last_line + 1) };
         let breaks = 1 + skipped.min(BLANK_LINES_MAX);
-        if self.joined.len().max(first.bytes().len()) + breaks + line.bytes().len() > LINE_BYTES_MAX {
+        if self.joined.len().max(first.entry.record.text.len()) + breaks + line.entry.record.text.len() > LINE_BYTES_MAX
+        {
             line.entry.record.level = first.entry.record.level.or(Some(self.level_of(first)));
             return self.begin(line, state, out);
         }
@@ -336,11 +352,7 @@ impl MultilineJoiner {
     /// Returns the level of a record that starts with this line. A trace without a level marker is an error.
     fn level_of(&self, first: &TextLine) -> LogSeverity {
         let level = level_of_line(first.bytes());
-        if level == LogSeverity::Unknown && matches!(self.mode, MultilineMode::Traces) {
-            LogSeverity::Error
-        } else {
-            level
-        }
+        if level == LogSeverity::Unknown && self.joins_traces() { LogSeverity::Error } else { level }
     }
 
     /// Emits the record being assembled. Lines held back as a possible start of a stack trace each become a separate record.

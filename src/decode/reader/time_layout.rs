@@ -1,29 +1,63 @@
-//! Decides once per file whether its lines have their timestamps in a standard place. If they do, a date elsewhere is only quoted.
+//! Decides once per file where its lines have their timestamps, if they have any. A date elsewhere is only quoted.
 
 use std::ops::RangeInclusive;
 
 use millpond_base::time::{DateOrder, ParsedTime};
 
+use super::RecordAtLine;
 use super::header::resembles_timestamp;
+use super::line::service;
+use super::trace::TraceLineKind;
 use super::unix_time::DAY_NANOS;
 use crate::normalize::{LogSeverity, level_of_line};
 
 /// This many lines with a date decide.
 const DECIDING_LINES: u8 = 16;
+/// At most this many lines vote on whether the dates within them are timestamps.
+const VOTING_LINES: usize = 64;
+/// A date this near to the current time does no harm, even if it is only quoted.
+const CURRENT_NANOS: u64 = 60_000_000_000;
 /// A time at this distance from the previous one continues the log, in the format of another writer.
 const CONTINUING_NANOS: RangeInclusive<i64> = -60_000_000_000..=3_600_000_000_000;
 
 /// Where in a line a date is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TimePlace {
-    /// At the start, where a known format has its timestamp, or in what is clearly a logger's header.
+    /// At the start, or where a known format has its timestamp.
     Standard,
+    /// In a logfmt line or beside a level, as loggers have it, and messages that quote them.
+    Header,
     /// At the start, before the separator of a table.
     FirstCell,
     /// After some words, in brackets or in a pair, as a message could have it too.
     Inner,
-    /// In brackets after a word of a sentence, where few loggers have it.
+    /// In brackets or a pair after a word of a sentence, where few loggers have it.
     Sentence,
+}
+
+/// A text line whose record has the date that was found in it, which may not be its time.
+#[derive(Debug)]
+pub(super) struct SearchedLine {
+    pub(super) entry: RecordAtLine,
+    pub(super) place: Option<TimePlace>,
+}
+
+impl SearchedLine {
+    fn bytes(&self) -> &[u8] {
+        self.entry.record.text.as_bytes()
+    }
+}
+
+/// Whether the dates within the lines of a file are its timestamps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Vote {
+    /// Only the place of a date counts.
+    #[default]
+    NotHeld,
+    Lost,
+    Won,
+    /// Won by dates in sentences, which remains a guess.
+    WonInSentences,
 }
 
 #[derive(Debug, Default)]
@@ -32,48 +66,131 @@ pub(super) struct TimeLayout {
     inner: u8,
     /// The number of standard lines, among the deciding ones, that have a level.
     with_level: u8,
-    /// The number of lines that were examined before the first time.
-    leading: u8,
-    /// Set if one of those has a level, and so is a record without a timestamp.
-    has_undated_records: bool,
-    /// Set if the first time was in a sentence.
-    is_in_sentences: bool,
+    /// Set if the file begins with lines that have no time.
+    has_banner: bool,
+    /// The number of lines with a level and no time, while no layout is settled.
+    undated_records: u8,
+    /// The lines from the first doubtful date on, until they vote.
+    held: Vec<SearchedLine>,
+    vote: Vote,
     previous: Option<i64>,
     /// The last date, if it was later than `previous` and not accepted. The log may go on from there after a pause.
     later: Option<i64>,
+    /// Set if the last line has no time, so that rows of data may follow.
+    is_in_message: bool,
+    /// Set if the last line with a time ends with a colon, so that another program's output may follow.
+    is_announced: bool,
     /// The number of lines whose date was not accepted or not readable.
     pub(super) unused: usize,
     pub(super) is_of_spark: bool,
 }
 
 impl TimeLayout {
+    /// Returns the line unless it must wait for a vote, as all do after a date that the earlier lines leave in doubt.
+    pub(super) fn hold(&mut self, line: SearchedLine) -> Option<SearchedLine> {
+        let is_in_doubt = self.standard == 0
+            && match line.place {
+                Some(TimePlace::Inner | TimePlace::Sentence) => self.inner <= 2 * self.undated_records,
+                Some(TimePlace::Header) => self.has_banner && self.inner == 0,
+                Some(TimePlace::Standard | TimePlace::FirstCell) | None => false,
+            };
+        if self.held.is_empty() && !is_in_doubt {
+            return Some(line);
+        }
+        self.held.push(line);
+        None
+    }
+
+    /// Returns the number of the first line that is held back.
+    pub(super) fn first_line(&self) -> Option<usize> {
+        self.held.first().map(|line| line.entry.line)
+    }
+
+    pub(super) fn can_vote(&self) -> bool {
+        self.held.len() >= VOTING_LINES
+    }
+
+    pub(super) fn is_guessed(&self) -> bool {
+        self.vote == Vote::WonInSentences
+    }
+
+    /// Releases the held lines. A logger dates each record, so their dates are timestamps only if few records lack one. A run of lines
+    /// without a level counts once and weighs less, because it may be a banner or the rest of a message.
+    pub(super) fn vote(&mut self) -> Vec<SearchedLine> {
+        let Some(first) = self.held.first() else { return Vec::new() };
+        let (has_levels, is_sentence) = (has_level(first.bytes()), first.place == Some(TimePlace::Sentence));
+        // A shell's history and MySQL's slow log have each time in a comment, on a line of its own.
+        let counts_runs = !has_levels && !first.bytes().starts_with(b"#");
+        let (mut dated, mut is_in_run) = (usize::from(self.inner), false);
+        let mut against = usize::from((2 * self.undated_records).max(self.has_banner.into()));
+        for line in self.held.iter().filter(|line| service(line.bytes()) == service(first.bytes())) {
+            let was_in_run = std::mem::take(&mut is_in_run);
+            match line.place {
+                Some(TimePlace::Standard | TimePlace::FirstCell) if is_sentence => against += 2,
+                Some(TimePlace::Standard | TimePlace::FirstCell) if !has_levels && has_level(line.bytes()) => {
+                    against += 2
+                }
+                Some(_) => dated += 1,
+                None if has_level(line.bytes()) => against += 2,
+                None => {
+                    is_in_run = was_in_run || counts_runs && TraceLineKind::of(line.bytes()) == TraceLineKind::Other;
+                    against += usize::from(is_in_run && !was_in_run);
+                }
+            }
+        }
+        self.vote = match (dated > against, is_sentence) {
+            (true, false) => Vote::Won,
+            (true, true) if dated > 1 => Vote::WonInSentences,
+            _ => Vote::Lost,
+        };
+        std::mem::take(&mut self.held)
+    }
+
+    /// Returns the record, without its date if that is not its time.
+    pub(super) fn judge(&mut self, SearchedLine { mut entry, place }: SearchedLine, now: i64) -> RecordAtLine {
+        let (time, line) = (entry.record.time, entry.record.text.as_bytes());
+        if place.is_none() {
+            self.note_untimed(line);
+        }
+        self.is_in_message = !place.is_some_and(|place| self.accepts(time, place, line, now));
+        if self.is_in_message {
+            entry.record.time = ParsedTime::Absent;
+        } else {
+            self.is_announced = line.ends_with(b":");
+        }
+        entry
+    }
+
     /// Counts a line in which no date was found, if it seems to have one and there is a time to inherit.
-    pub(super) fn note_untimed(&mut self, line: &[u8]) {
+    fn note_untimed(&mut self, line: &[u8]) {
         self.unused += usize::from(self.previous.is_some() && resembles_timestamp(line));
-        if self.previous.is_none() && self.leading < DECIDING_LINES {
-            self.leading += 1;
-            self.has_undated_records |= has_level(line);
+        let is_unsettled = self.standard == 0 && self.inner.max(self.undated_records) < DECIDING_LINES;
+        if is_unsettled && service(line).is_none() {
+            self.has_banner |= self.inner == 0;
+            self.undated_records += u8::from(has_level(line));
         }
     }
 
     /// Returns true if a date is the time of its line.
-    pub(super) fn accepts(&mut self, time: ParsedTime, place: TimePlace, line: &[u8]) -> bool {
-        let continues = |time: i64| {
-            self.previous.is_some_and(|previous| CONTINUING_NANOS.contains(&time.saturating_sub(previous)))
-                || self.later.is_some_and(|later| time >= later)
+    fn accepts(&mut self, time: ParsedTime, place: TimePlace, line: &[u8], now: i64) -> bool {
+        let continues = |time: i64| match self.previous {
+            Some(previous) => {
+                CONTINUING_NANOS.contains(&time.saturating_sub(previous))
+                    || self.later.is_some_and(|later| time >= later)
+            }
+            None => time.abs_diff(now) < CURRENT_NANOS,
         };
         let nanos = time.in_order(Some(DateOrder::DayFirst));
         let is_own = match place {
-            TimePlace::Standard => true,
-            TimePlace::FirstCell => !self.is_printed_row(time, line),
-            TimePlace::Inner => self.standard <= self.inner || nanos.is_some_and(continues),
-            TimePlace::Sentence if self.previous.is_none() && self.has_undated_records => false,
-            TimePlace::Sentence => self.is_in_sentences || nanos.is_some_and(continues),
+            TimePlace::Header if self.vote == Vote::Lost && self.standard == 0 => nanos.is_some_and(continues),
+            TimePlace::Standard | TimePlace::Header | TimePlace::FirstCell => !self.is_printed(time, place, line),
+            TimePlace::Inner if self.vote != Vote::Lost && self.standard <= self.inner => true,
+            TimePlace::Sentence if self.is_guessed() => true,
+            TimePlace::Inner | TimePlace::Sentence => nanos.is_some_and(continues),
         };
-        self.is_in_sentences |= is_own && place == TimePlace::Sentence && self.standard + self.inner == 0;
         self.later = nanos.filter(|_| !is_own && nanos > self.previous);
         if is_own && self.standard + self.inner < DECIDING_LINES {
-            let is_standard = matches!(place, TimePlace::Standard | TimePlace::FirstCell);
+            let is_standard = !matches!(place, TimePlace::Inner | TimePlace::Sentence);
             *(if is_standard { &mut self.standard } else { &mut self.inner }) += 1;
             self.with_level += u8::from(is_standard && has_level(line));
         }
@@ -85,10 +202,12 @@ impl TimeLayout {
         is_own
     }
 
-    /// Returns true for a row that a message prints: its date is far back, and it lacks the level that the records have.
-    fn is_printed_row(&self, time: ParsedTime, line: &[u8]) -> bool {
+    /// Returns true for a line that a message prints: its date is far back, and it is announced or lacks the level that the records have.
+    fn is_printed(&self, time: ParsedTime, place: TimePlace, line: &[u8]) -> bool {
         let (ParsedTime::At(time), Some(previous)) = (time, self.previous) else { return false };
-        previous.saturating_sub(time) > DAY_NANOS && self.with_level == self.standard + self.inner && !has_level(line)
+        let may_be_row = self.is_in_message || place == TimePlace::FirstCell;
+        previous.saturating_sub(time) > DAY_NANOS
+            && (self.is_announced || may_be_row && self.with_level == self.standard + self.inner && !has_level(line))
     }
 }
 

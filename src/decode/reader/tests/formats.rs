@@ -106,13 +106,76 @@ fn a_date_in_a_sentence_is_a_time_only_if_the_lines_of_the_file_agree() {
     assert_eq!(times("[INFO] 订单创建于[@]已取消\nfetch it"), [None; 2]);
     assert_eq!(times("fetch range [@, @]"), [None]);
     assert_eq!(times("INFO certificate expires: [@]\nINFO ok"), [None; 2]);
-    assert_eq!(times("web app [@] a\nweb app [@] b\nweb app [@] c"), [None, Some(0), Some(0)]);
-    assert_eq!(times("WARNING: old flag\nINFO main [@] a"), [None, Some(0)]);
+    for quote in ["ERROR Order [@] failed", "INFO window=[@, @]", "WARN [order-7] [@] late"] {
+        assert_eq!(times(&format!("{quote}\nINFO a\n{quote}\nINFO b")), [None; 4], "{quote}");
+    }
+    for log in [
+        "web | starting\nweb | INFO:root:user 7 last login [@]\nweb | ERROR:root:db down",
+        "web | INFO a\nweb | WARN [7] [@]\nweb | ERROR db down",
+        "INFO:live:resuming at time=@\nINFO:live:tick",
+        "tick\norder=7 time=2026-12-21T20:00:00Z\ndb down",
+        "INFO a\nINFO b\nINFO:shop:replaying @ ERROR timeout\nERROR c",
+    ] {
+        assert!(times(log).iter().all(Option::is_none), "{log}");
+    }
+    assert_eq!(times("[app] [@] a\nb\nc\nd\n[app] [@] e"), [Some(0); 5]);
+    assert_eq!(times(&format!("started on [@]\n{}{}", "x\n".repeat(25), "[7] [@] a\n".repeat(99))), [Some(0); 125]);
+    assert_eq!(times("#1797883200\nls\n#1797883200\nexit"), [Some(0); 4]);
+    assert_eq!(times("copying\nrange 7 [@]\ndone"), [None; 3]);
+    for line in ["web app [@] a\n", "INFO worker [@] a\n", "INFO main [@] a\n  more\n"] {
+        for count in [3, 200] {
+            let times = times(&format!("WARNING: old flag\n{}", line.repeat(count)));
+            assert!(times[0].is_none() && times[1..].iter().all(|time| *time == Some(0)), "{line}");
+        }
+    }
+    assert_eq!(times("db | INFO up\nweb | @ INFO a\ndb | INFO b"), [None, Some(0), Some(0)]);
+}
+
+#[test]
+fn lines_that_wait_for_the_layout_are_held_until_a_pause_and_a_guess_is_named() {
+    let mut reader = LogReader::of_file(InputFormat::Auto, time_context(), LogFileOptions::default());
+    reader.feed("INFO:shop:batch 7 [2026-12-21 20:00:00] a\n".repeat(2).into());
+    assert_eq!((reader.next_entry(), reader.lines_held(), reader.time_notice()), (None, 2, None));
+    reader.pause();
+    let times: Vec<_> = std::iter::from_fn(|| reader.next_entry()).map(|entry| entry.unwrap().record.time).collect();
+    assert_eq!((times, reader.lines_held()), (vec![ParsedTime::At(AT); 2], 0));
+    assert!(reader.time_notice().is_some());
+}
+
+#[test]
+fn a_date_that_was_alone_at_first_is_outvoted_by_later_records() {
+    let mut reader = LogReader::of_file(InputFormat::Auto, time_context(), LogFileOptions::default());
+    let mut append = |text: &'static str| {
+        reader.feed(text.into());
+        while reader.next_entry().is_some() {}
+        reader.pause();
+        std::iter::from_fn(|| reader.next_entry()).last().unwrap().unwrap().record.time
+    };
+    assert_eq!(append("WARN [7] [2026-12-21 20:00:00] a\n"), ParsedTime::At(AT));
+    assert_eq!(append("INFO b\nWARN [8] [2020-01-01 00:00:00] c\n"), ParsedTime::Absent);
+}
+
+#[test]
+fn a_trace_behind_the_prefix_of_compose_is_one_record() {
+    let java = "ERROR failed\na.Bad: x\n\tat a.B.c(B.java:1)";
+    let python = "Traceback (most recent call last):\n  File \"a.py\", line 7\nKeyError: 'x'";
+    for (trace, time) in [(java, ""), (python, ""), (java, "2026-12-21T20:00:00.000000000Z ")] {
+        let of = |name: &str, text: &str| {
+            text.lines().map(|line| format!("{name}  | {time}{line}")).collect::<Vec<_>>().join("\n")
+        };
+        let other = of("db-1", "\tat d.E.f(E.java:2)");
+        assert_records_round_trip(&[&of("web-1", "INFO a"), &of("web-1", trace), &other, &of("web-1", "INFO b")]);
+    }
+    assert_records_round_trip(&["ERROR | 2026-12-21 20:00:00 | x\na.Bad: x\n\tat a.B.c(B.java:1)"]);
 }
 
 #[test]
 fn an_old_row_that_a_message_prints_keeps_the_time_of_that_message() {
     assert_eq!(after_timed_line("2019-05-01 10:00:00,alice,3"), (0, 1));
+    assert_eq!(after_timed_line("2026-12-21 20:00:00 ERROR output:\n2019-05-01 10:00:00 ERROR x\nexit 1"), (0, 1));
+    for title in ["day user", "2026-12-21 20:00:00 INFO rows:"] {
+        assert_eq!(after_timed_line(&format!("{title}\n2019-05-01 10:00:00 ann\n2019-05-02 10:00:00 bob")), (0, 2));
+    }
     for line in ["2026-12-11 20:00:00|WARN|x", "2026-12-11 20:00:00 GET /", "Dec 11 20:00:00 web sshd[9]: x"] {
         assert_eq!(after_timed_line(line), (-864_000, 0));
     }
@@ -137,7 +200,7 @@ fn a_table_with_several_dates_takes_that_of_the_event_and_names_its_guess() {
         reader.feed(log.replace('@', "2026-12-21 20:00:00").into());
         reader.end();
         let row = std::iter::from_fn(|| reader.next_entry()).last().unwrap().unwrap();
-        let notice = reader.time_column_notice();
+        let notice = reader.time_notice();
         assert_eq!(
             (summarize(&row).1, notice.as_deref().and_then(|text| text.split('"').nth(1))),
             (Some(0), guess),

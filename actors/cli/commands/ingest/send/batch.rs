@@ -239,14 +239,14 @@ impl SendBatchBuilder {
                 "{untimed} of {all} got the current time; if they have timestamps, set --time-format"
             ));
         }
-        if let Some(notice) = reader.time_column_notice() {
+        if let Some(notice) = reader.time_notice() {
             self.warn(notice);
         }
         if reader.quoted_dates() > 0 {
             let lines = pluralize(reader.quoted_dates() as u64, "lines");
             self.warn(format_args!(
                 "the date in {lines} is not used, because it is unreadable or the other lines have their timestamp in another place; \
-                 the time of the line before applies (see --time-format)"
+                 the time of the line before applies, if it has one (see --time-format)"
             ));
         }
     }
