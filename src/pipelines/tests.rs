@@ -847,7 +847,10 @@ fn a_raw_line_loses_the_credentials_that_it_repeats_and_an_error_keeps_its_addre
             assert!(!shown.contains("hunter"), "{shown}");
         }
     }
-    for peer in ["https://auth.example/a", "auth.example:443"] {
+    let redact = pipeline("{kind='redact', fields=['token']}");
+    assert_eq!(redacted(&redact, "token=/9aK3xQ7pL bad /9aK3xQ7pL"), "token=# bad #");
+    assert_eq!(redacted(&redact, "token_alg=sha256 sum sha256"), "token_alg=# sum sha256");
+    for peer in ["https://auth.example/a", "auth.example:443", "ORD-12345"] {
         let fields = [("peer", peer), ("error", &format!("get password: {peer} refused"))];
         let shown = shown(&run_split(ALL, peer, &fields)).concat();
         assert_eq!(shown.matches(peer).count(), 2, "{shown}");

@@ -10,8 +10,8 @@ use millpond_base::limits::REDACTION_SEARCHED_SECRETS_MAX;
 use millpond_base::record::SharedText;
 
 use super::{
-    NOTHING_KNOWN, RedactStage, SEARCHED_SECRET_BYTES_MIN, credentials, is_keyword, is_stated, is_unique, is_word,
-    occurrences, repetitions, with_values,
+    NOTHING_KNOWN, RedactStage, SEARCHED_SECRET_BYTES_MIN, is_keyword, is_stated, is_unique, is_word, occurrences,
+    repetitions, with_values,
 };
 use crate::record::PipelineRecord;
 use crate::stages::Stage as _;
@@ -48,19 +48,19 @@ impl RedactStage {
         let mut of_fields: BTreeSet<&[u8]> = of_fields.into_iter().map(|(_, value)| value.as_bytes()).collect();
         let short = short.into_iter().map(|(_, value)| value.as_bytes());
         let captured: Vec<&[u8]> = short.filter(|value| self.is_unnamed_in(sent.line.as_bytes(), value)).collect();
-        let (mut secrets, mut named) = (of_fields.clone(), BTreeSet::new());
+        let (mut secrets, mut credentials) = (of_fields.clone(), BTreeSet::new());
         for (_, earlier) in earlier.iter().filter(|(_, earlier)| !copied.is_empty() || earlier.line != *searched_line) {
             let values = earlier.metadata.iter().map(|(_, value)| value);
             for text in values.chain([&earlier.line]).map(SharedText::as_bytes) {
                 // A key such as `token` also finds counters and flags.
-                named.extend(self.named_values(text).filter(|value| is_distinct(value)));
+                secrets.extend(self.named_values(text).filter(|value| is_distinct(value)));
+                credentials.extend(self.credentials_in(text));
                 let mut spans = Vec::new();
                 self.patterns.iter().for_each(|pattern| pattern.find(text, &mut spans));
                 secrets.extend(spans.into_iter().map(|span| &text[span]));
             }
         }
-        of_fields.extend(named.iter().copied().flat_map(credentials).take(REDACTION_SEARCHED_SECRETS_MAX));
-        secrets.append(&mut named);
+        of_fields.extend(credentials.into_iter().take(REDACTION_SEARCHED_SECRETS_MAX));
         let copied = copied
             .iter()
             .chain(&replaced)
@@ -117,7 +117,7 @@ impl RedactStage {
             && self.named_values(line).all(|named| named != value)
     }
 
-    pub(super) fn named_values<'t>(&self, text: &'t [u8]) -> impl Iterator<Item = &'t [u8]> + use<'t> {
+    fn named_values<'t>(&self, text: &'t [u8]) -> impl Iterator<Item = &'t [u8]> + use<'t> {
         let mut spans = Vec::new();
         self.keys.iter().for_each(|keys| keys.find(text, &mut spans));
         spans.into_iter().map(|span| &text[span])

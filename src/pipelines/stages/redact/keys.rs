@@ -149,6 +149,12 @@ impl SecretKeys {
         [&*name, &field_name(&name), &label_name(&name)].iter().any(|name| has_key(name.as_bytes()))
     }
 
+    /// Returns true if the last word of `text` is a key.
+    pub(super) fn ends(&self, text: &[u8]) -> bool {
+        let text = &text[text.len().saturating_sub(FILLER_BYTES_MAX)..];
+        self.words(text).last().is_some_and(|key| text[key.end..].iter().all(|byte| b"\\\"':= ".contains(byte)))
+    }
+
     pub(super) fn find(&self, text: &[u8], spans: &mut Vec<Range<usize>>) {
         let (mut covered, mut elements) = (0, SecretElements::default());
         for key in self.words(text) {

@@ -30,8 +30,8 @@ use crate::record::{PipelineRecord, is_named};
 
 /// Shorter secrets are replaced in fields only as a whole value, because they would match by chance.
 const SEARCHED_SECRET_BYTES_MIN: usize = 4;
-/// A shorter mix of letters and digits is often a name, such as `http2`.
-const UNIQUE_BYTES_MIN: usize = 6;
+/// Under a name such as `db_password`, unlike `token_model`, a value of this length is searched elsewhere.
+const CERTAIN_SECRET_BYTES_MIN: usize = 6;
 /// A shorter secret can recur by chance. That must not change a label of the sender, by which access rules select the record.
 const LONG_SECRET_BYTES_MIN: usize = 8;
 /// The fields that ingest copies from a line of an access log, and that can hold a part of a secret.
@@ -184,21 +184,12 @@ fn occurrences<'t>(text: &'t [u8], secret: &'t [u8]) -> impl Iterator<Item = Ran
 
 /// Returns true for a value that cannot recur by chance, unlike a word or a number, such as the value of `token_type` or `token_count`.
 fn is_unique(value: &[u8]) -> bool {
-    value.len() >= UNIQUE_BYTES_MIN
-        && !value.iter().all(|byte| byte.is_ascii_alphabetic() || b"_- ".contains(byte))
-        && !value.iter().all(|byte| byte.is_ascii_digit() || b"+-.,:/ eETZ".contains(byte))
+    value.len() >= LONG_SECRET_BYTES_MIN && is_mixed(value)
 }
 
-/// Returns what is worth searching elsewhere of the value of a key: the value, and what follows a scheme such as `Bearer`. An address is
-/// left out, because it is rather the cause in an error such as `cannot get token: ..`.
-fn credentials(value: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let scheme = value.iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
-    let after_scheme = value[scheme..].strip_prefix(b" ").filter(|rest| !rest.contains(&b' '));
-    let is_address = |text: &[u8]| {
-        let has_port = text.contains(&b'.') && text.windows(2).any(|pair| pair[0] == b':' && pair[1].is_ascii_digit());
-        has_port || text.starts_with(b"/") || memmem::find(text, b"://").is_some()
-    };
-    [value].into_iter().chain(after_scheme).filter(move |text| is_unique(text) && !is_address(text))
+fn is_mixed(value: &[u8]) -> bool {
+    !value.iter().all(|byte| byte.is_ascii_alphabetic() || b"_- ".contains(byte))
+        && !value.iter().all(|byte| byte.is_ascii_digit() || b"+-.,:/ eETZ".contains(byte))
 }
 
 /// Returns true if a redacted line still has a field under its own name, so that the field equals a secret only by chance.
@@ -282,30 +273,46 @@ impl RedactStage {
         let line = record.record.line.as_bytes();
         spans.extend(record.key_of_line().filter(|key| self.redacts(key.as_str())).map(|_| 0..line.len()));
         if !known.is_empty() {
-            let named = self.named_values(line).flat_map(credentials).take(REDACTION_SEARCHED_SECRETS_MAX);
+            let named = self.credentials_in(line).take(REDACTION_SEARCHED_SECRETS_MAX);
             spans.extend(named.flat_map(|secret| occurrences(line, secret)));
         }
         let fields = record.record.metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         let labels = record.labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         for (name, value) in fields.chain(labels) {
             let is_secret = keys.is_in_name(name);
-            let named = self.named_values(value).chain(is_secret.then_some(value));
-            let mut parts = named.flat_map(credentials).peekable();
+            let own = is_secret.then(|| self.credentials(name, value)).into_iter().flatten();
+            let mut parts = self.credentials_in(value).chain(own).peekable();
             if !is_secret && parts.peek().is_none() || self.is_exempt(name) {
                 continue;
             }
             if is_secret && !value.is_empty() && !is_keyword(value) && !known.contains(value) {
                 spans.extend(repetitions(line, value));
-                unique.extend(is_unique(value).then(|| value.to_vec()));
             }
-            for part in
-                parts.filter(|part| *part != value).take(REDACTION_SEARCHED_SECRETS_MAX.saturating_sub(unique.len()))
-            {
+            for part in parts.take(REDACTION_SEARCHED_SECRETS_MAX.saturating_sub(unique.len())) {
                 spans.extend(occurrences(line, part));
                 unique.push(part.to_vec());
             }
         }
         unique
+    }
+
+    /// Returns what is worth searching elsewhere of a secret value: itself, and what follows a scheme such as `Bearer`. `name` ends with
+    /// its key.
+    fn credentials<'t>(&self, name: &[u8], value: &'t [u8]) -> impl Iterator<Item = &'t [u8]> + use<'t> {
+        let scheme = value.iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
+        let after_scheme = value[scheme..].strip_prefix(b" ").filter(|rest| !rest.contains(&b' '));
+        let is_certain = self.keys.as_ref().is_some_and(|keys| keys.ends(name));
+        let bytes_min = if is_certain { CERTAIN_SECRET_BYTES_MIN } else { LONG_SECRET_BYTES_MIN };
+        [value].into_iter().chain(after_scheme).filter(move |text| text.len() >= bytes_min && is_mixed(text))
+    }
+
+    /// Returns the credentials that a text names. One word after a space is left out, because it is rather the cause in an error such as
+    /// `cannot get token: ..`.
+    fn credentials_in<'t>(&'t self, text: &'t [u8]) -> impl Iterator<Item = &'t [u8]> {
+        let mut spans = Vec::new();
+        self.keys.iter().for_each(|keys| keys.find(text, &mut spans));
+        spans.retain(|span| !text[..span.start].ends_with(b" ") || text[span.clone()].contains(&b' '));
+        spans.into_iter().flat_map(|span| self.credentials(&text[..span.start], &text[span]))
     }
 
     fn redact_value(&self, name: &[u8], value: &[u8], known: &BTreeSet<&[u8]>) -> Option<String> {
