@@ -47,16 +47,29 @@ pub(super) struct Assembler {
     options: ParseOptions,
     origin: PathBuf,
     outputs: [Output; OUTPUTS],
+    /// Set until the reader of ordinary lines is given new ones. It has not seen where the earlier ones have their timestamps.
+    pub(super) is_new: bool,
 }
 
 impl Assembler {
     pub(super) fn new(options: &ParseOptions, origin: &str, now: Instant) -> Self {
         let outputs = std::array::from_fn(|_| Output { reader: None, fed_at: now, released: Release::Nothing });
-        Self { options: options.clone(), origin: origin.into(), outputs }
+        Self { options: options.clone(), origin: origin.into(), outputs, is_new: true }
+    }
+
+    /// Learns the layout of the timestamps from the first lines of the file.
+    pub(super) fn recall(&mut self, position: &mut Position, start: Bytes, clock: Clock, entries: &mut Entries) {
+        self.feed_output(position, ORDINARY, Bytes::new(), clock, entries);
+        let mut earlier = self.options.reader(&self.origin, clock.unix_nanos);
+        earlier.feed(start);
+        if let Some(reader) = &mut self.outputs[ORDINARY].reader {
+            reader.take_time_layout(earlier);
+        }
     }
 
     /// Parses whole lines that follow the position's mark.
     pub(super) fn feed(&mut self, position: &mut Position, text: &Bytes, clock: Clock, entries: &mut Entries) {
+        self.is_new = false;
         for (output, lines) in by_output(text).into_iter().enumerate().filter(|(_, lines)| !lines.is_empty()) {
             self.feed_output(position, output, lines, clock, entries);
             (self.outputs[output].fed_at, self.outputs[output].released) = (clock.instant, Release::Nothing);
@@ -155,6 +168,7 @@ impl Assembler {
         entries.extend(std::iter::from_fn(|| reader.next_entry()));
         if is_end {
             (*slot, position.held[output]) = Default::default();
+            self.is_new |= output == ORDINARY;
         } else {
             keep_held(&mut position.held[output], &[], reader);
         }

@@ -61,7 +61,7 @@ pub(super) const JOURNAL_BUFFER_BYTES: usize = 4 * MIB;
 pub(super) const FINGERPRINT_BYTES: usize = KIB;
 /// The most that different files are expected to have in common at their start.
 pub(super) const BANNER_BYTES_MAX: usize = 16 * KIB;
-/// The start of a file that is searched for a table's header.
+/// The start of a file that is searched for a table's header and the place of the timestamps.
 pub(super) const TABLE_HEADER_BYTES_MAX: usize = 16 * KIB;
 /// The number and size of the samples that are searched for a date that shows the order of day and month.
 pub(super) const DATE_SAMPLES: u64 = 16;

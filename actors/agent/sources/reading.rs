@@ -229,22 +229,19 @@ impl Log {
     }
 
     fn parse(&mut self, text: &Bytes, encoding: Encoding, held_max: usize, turn: &mut Turn<'_>) {
-        let (clock, mut entries) = (turn.clock, Entries::new());
+        let (clock, mut entries, file) = (turn.clock, Entries::new(), self.file.clone());
         let Some((parser, position)) = self.parser(turn) else { return };
         let was_table = parser.assembler.is_table();
+        if let Some(file) = file.filter(|_| parser.assembler.is_new && position.read_bytes() > 0)
+            && let Ok((_, first)) = first_text(&file, position.is_archive, TABLE_HEADER_BYTES_MAX)
+        {
+            parser.assembler.recall(position, encoding.whole_lines(&first), clock, &mut entries);
+        }
         let text = if encoding.is_wide() { text.clone() } else { parser.decoder.decode(text.clone(), true) };
         for notice in parser.decoder.notices() {
             turn.sink.report.warn(format!("{}: {notice}", position.origin));
         }
         parser.assembler.feed(position, &text, clock, &mut entries);
-        if let Some(notice) = parser.assembler.time_notice() {
-            turn.sink.report.warn(format!("{}: {notice}", position.origin));
-        }
-        if parser.assembler.quoted_dates() > 0 {
-            let why =
-                "the date in some lines is not used, because the other lines have their timestamp in another place";
-            turn.sink.report.warn(format!("{}: {why}", position.origin));
-        }
         for release in [Release::Records, Release::Everything] {
             for output in 0..OUTPUTS {
                 if position.held[output].len() > held_max {
@@ -303,6 +300,14 @@ impl Log {
     fn emit(&mut self, entries: Entries, turn: &mut Turn<'_>) {
         let (Some(parser), Some(source)) = (&mut self.parser, self.source) else { return };
         let (options, position) = (&turn.sources[source].parsing, &self.position);
+        if let Some(notice) = parser.assembler.time_notice() {
+            turn.sink.report.warn(format!("{}: {notice}", position.origin));
+        }
+        if parser.assembler.quoted_dates() > 0 {
+            let why =
+                "the date in some lines is not used, because the other lines have their timestamp in another place";
+            turn.sink.report.warn(format!("{}: {why}", position.origin));
+        }
         if options.given_date_order().is_none() {
             let times = || entries.iter().flatten().map(|entry| entry.record.time);
             times().for_each(|time| parser.dates.add(time));

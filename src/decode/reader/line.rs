@@ -124,8 +124,11 @@ fn search_plain(line: &[u8], time_context: &TimestampDefaults) -> Option<(Parsed
                 at_start(rest, time_context).map(standard)
             }
             b'[' => at_start(rest, time_context).map(|time| (time, place_after(&line[..at]))),
-            _ => of_key(&line[..at], rest, time_context)
-                .map(|time| (time, if is_logfmt() { TimePlace::Header } else { place_after(&line[..at]) })),
+            _ => of_key(&line[..at], rest, time_context).map(|time| match line[..at].contains(&b' ') {
+                false => standard(time),
+                true if is_logfmt() => (time, TimePlace::Header),
+                true => (time, place_after(&line[..at])),
+            }),
         }
     };
     let is_cut_off = || !line.trim_ascii_end().ends_with(b"}");

@@ -198,6 +198,15 @@ impl LogReader {
         self.table = earlier.table.map(|table| table.resumed(is_truncated));
     }
 
+    /// Learns where the lines have their timestamps from `earlier`, which has been fed the start of the same file.
+    pub fn take_time_layout(&mut self, mut earlier: Self) {
+        while earlier.next_entry().is_some() {}
+        earlier.decide_layout();
+        if let Some((layout, start)) = self.layout.as_mut().zip(earlier.layout) {
+            layout.continue_from(start);
+        }
+    }
+
     /// Scans a whole input to find out whether its dates put the day or the month first. No records are returned.
     pub fn scan_date_order(
         mut self,

@@ -101,6 +101,12 @@ impl TimeLayout {
         None
     }
 
+    /// Takes over what another reader has learnt from the start of the file. Its last time is long past.
+    pub(super) fn continue_from(&mut self, start: Self) {
+        let Self { held, previous, unused, .. } = std::mem::take(self);
+        *self = Self { held, previous, unused, later: None, is_in_message: false, is_announced: false, ..start };
+    }
+
     /// Returns the number of the first line that is held back.
     pub(super) fn first_line(&self) -> Option<usize> {
         self.held.first().map(|line| line.entry.line)
@@ -205,8 +211,10 @@ impl TimeLayout {
     /// Returns true for a line that a message prints: its date is far back, and it is announced or lacks the level that the records have.
     fn is_printed(&self, time: ParsedTime, place: TimePlace, line: &[u8]) -> bool {
         let (ParsedTime::At(time), Some(previous)) = (time, self.previous) else { return false };
-        let may_be_row = self.is_in_message || place == TimePlace::FirstCell;
+        let may_be_row =
+            place == TimePlace::FirstCell || self.is_in_message && line.first().is_some_and(u8::is_ascii_digit);
         previous.saturating_sub(time) > DAY_NANOS
+            && service(line).is_none()
             && (self.is_announced || may_be_row && self.with_level == self.standard + self.inner && !has_level(line))
     }
 }

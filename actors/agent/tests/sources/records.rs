@@ -191,3 +191,22 @@ fn a_file_in_gbk_is_converted_wherever_the_agent_crashes_and_a_detection_is_repo
     assert!(follower.has_warning("read as GBK"));
     assert_eq!(follower.counters().untimed_records, 20);
 }
+
+#[test]
+fn a_date_that_is_quoted_right_after_a_restart_is_not_the_time() {
+    for line in ["2026-01-21T20:00:00Z INFO a\n", "INFO a\n"] {
+        let mut follower = Follower::new(&["app.log"]);
+        follower.append("app.log", line.repeat(30));
+        follower.settle().crash();
+        follower.append("app.log", "Processing [2019-03-01 10:00:00]\n".repeat(2));
+        let stored = &follower.settle().stored;
+        assert!(stored.len() == 32 && stored.iter().all(|stored| stored.second > 1_700_000_000), "{line}");
+    }
+}
+
+#[test]
+fn a_guessed_place_of_the_time_is_reported_for_a_short_file() {
+    let mut follower = Follower::new(&["app.log"]);
+    follower.append("app.log", "INFO worker [2026-01-21 20:00:00] a\n".repeat(2));
+    assert!(follower.settle().has_warning("is taken for the time"));
+}

@@ -121,6 +121,7 @@ fn a_date_in_a_sentence_is_a_time_only_if_the_lines_of_the_file_agree() {
     assert_eq!(times("[app] [@] a\nb\nc\nd\n[app] [@] e"), [Some(0); 5]);
     assert_eq!(times(&format!("started on [@]\n{}{}", "x\n".repeat(25), "[7] [@] a\n".repeat(99))), [Some(0); 125]);
     assert_eq!(times("#1797883200\nls\n#1797883200\nexit"), [Some(0); 4]);
+    assert_eq!(times("starting\ntime=\"@\" msg=a\n[INFO] plugin"), [None, Some(0), Some(0)]);
     assert_eq!(times("copying\nrange 7 [@]\ndone"), [None; 3]);
     for line in ["web app [@] a\n", "INFO worker [@] a\n", "INFO main [@] a\n  more\n"] {
         for count in [3, 200] {
@@ -173,6 +174,8 @@ fn a_trace_behind_the_prefix_of_compose_is_one_record() {
 fn an_old_row_that_a_message_prints_keeps_the_time_of_that_message() {
     assert_eq!(after_timed_line("2019-05-01 10:00:00,alice,3"), (0, 1));
     assert_eq!(after_timed_line("2026-12-21 20:00:00 ERROR output:\n2019-05-01 10:00:00 ERROR x\nexit 1"), (0, 1));
+    assert_eq!(after_timed_line("db | 2026-12-21T20:00:00Z ready on:\nweb | 2026-12-11T20:00:00Z x"), (-864_000, 0));
+    assert_eq!(after_timed_line("more\nDec 11 20:00:00 web sshd[9]: x"), (-864_000, 0));
     for title in ["day user", "2026-12-21 20:00:00 INFO rows:"] {
         assert_eq!(after_timed_line(&format!("{title}\n2019-05-01 10:00:00 ann\n2019-05-02 10:00:00 bob")), (0, 2));
     }
