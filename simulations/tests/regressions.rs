@@ -457,3 +457,12 @@ fn an_addition_ends_when_its_replica_is_lost_beside_a_dead_voter() {
 fn a_drain_does_not_stall_beside_a_silent_voter() {
     assert_plan_passes("drain-beside-a-silent-voter.json");
 }
+
+/// Bug (seed 580377): deleted records returned after a rollback. A listing of the cluster's descriptions had never ended while the store
+/// responded to other requests, so no later delete request reached the tier.
+///
+/// Fix: such a listing is sent again.
+#[test]
+fn a_listing_that_never_ends_does_not_keep_deletes_from_the_tier() {
+    assert_plan_passes("endless-description-listing.json");
+}

@@ -21,7 +21,7 @@ use millpond_core::id::{ClusterId, ShardId};
 use millpond_core::limits;
 use millpond_core::storage::tier::shard_prefix;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::cache::TierCache;
 pub use self::location::{FormerTier, TierDirectory, TierLocation, copies_dir, directory_url};
@@ -34,6 +34,9 @@ use crate::runtime::env::store::{ObjectStore, StoreError, StoreErrorKind, StoreF
 use crate::runtime::metrics::Metrics;
 
 const LIST: &str = "list";
+
+/// A listing of a few objects that takes this long is sent again.
+const LIST_AGAIN_AFTER: Duration = Duration::from_secs(30);
 
 /// The tier, as one node uses it. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -180,6 +183,32 @@ impl Tier {
         let outcome = timeout(limits::TIER_REQUEST_DEADLINE, sent).await;
         let outcome = outcome.unwrap_or_else(|_| Err(self.no_response(limits::TIER_REQUEST_DEADLINE)));
         outcome.inspect_err(|error| self.note_failure(error))
+    }
+
+    /// Lists a small directory. A listing has no deadline, so one that hangs while the store responds is also sent again, at growing
+    /// intervals. The first goes on, in case the store is only slow.
+    pub async fn list_small<T, F: Future<Output = Result<T, StoreError>>>(
+        &self,
+        send: impl Fn() -> F,
+    ) -> Result<T, StoreError> {
+        let again = async {
+            let mut patience = LIST_AGAIN_AFTER;
+            sleep(patience).await;
+            loop {
+                patience = patience.saturating_mul(2);
+                if let Ok(outcome) = timeout(patience, send()).await {
+                    return outcome;
+                }
+            }
+        };
+        self.listed_in_time(async {
+            tokio::select! {
+                biased;
+                outcome = send() => outcome,
+                outcome = again => outcome,
+            }
+        })
+        .await
     }
 
     /// Like [`Tier::in_time`], for a listing.

@@ -128,7 +128,7 @@ impl StorageHandle {
         let (tier, epoch) = (&self.context.tier, Ownership::of_tier(&self.context).epoch());
         let (store, directory) = (tier.in_time(tier.store()).await?, self.writable_directory()?);
         let descriptions = Descriptions { store: &*store, directory, group };
-        let mut names = tier.listed_in_time(descriptions.names()).await?;
+        let mut names = tier.list_small(|| descriptions.names()).await?;
         let stored = unless_damaged(tier.in_time(descriptions.read_among::<T>(&names)).await)?;
         let wanted = build(stored.as_ref());
         let intact = current_name(&names).filter(|name| name.starts_with(&epoch_prefix(epoch)));
@@ -142,7 +142,7 @@ impl StorageHandle {
             tier.in_time(store.put(descriptions.object(&name), bytes)).await?;
             // If the share was unmounted meanwhile, the description is only in its mount point.
             self.own_tier(TierUse::Check).await?;
-            names = tier.listed_in_time(descriptions.names()).await?;
+            names = tier.list_small(|| descriptions.names()).await?;
         }
         let current = current_name(&names);
         for old in names.iter().filter(|old| Some(*old) != current) {
