@@ -458,8 +458,8 @@ fn a_drain_does_not_stall_beside_a_silent_voter() {
     assert_plan_passes("drain-beside-a-silent-voter.json");
 }
 
-/// Bug (seed 580377): deleted records returned after a rollback. A listing of the cluster's descriptions had never ended while the store
-/// responded to other requests, so no later delete request reached the tier.
+/// Bug (seed 580377): deleted records returned after a rollback. A listing of the cluster's descriptions hung after the store had
+/// recovered, so no delete request reached the tier until its deadline, two minutes later.
 ///
 /// Fix: such a listing is sent again.
 #[test]

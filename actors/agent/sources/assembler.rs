@@ -119,8 +119,8 @@ impl Assembler {
         self.outputs.iter_mut().filter_map(|output| output.reader.as_mut()).for_each(|reader| reader.caught_up());
     }
 
-    pub(super) fn quoted_dates(&self) -> usize {
-        self.outputs[ORDINARY].reader.as_ref().map_or(0, |reader| reader.quoted_dates())
+    pub(super) fn undated_lines(&self) -> usize {
+        self.outputs[ORDINARY].reader.as_ref().map_or(0, |reader| reader.undated_lines())
     }
 
     pub(super) fn time_notice(&self) -> Option<String> {

@@ -303,9 +303,8 @@ impl Log {
         if let Some(notice) = parser.assembler.time_notice() {
             turn.sink.report.warn(format!("{}: {notice}", position.origin));
         }
-        if parser.assembler.quoted_dates() > 0 {
-            let why =
-                "the date in some lines is not used, because the other lines have their timestamp in another place";
+        if parser.assembler.undated_lines() > 0 {
+            let why = "in some lines, the timestamp is missing, unreadable or not where the other lines have theirs";
             turn.sink.report.warn(format!("{}: {why}", position.origin));
         }
         if options.given_date_order().is_none() {

@@ -9,7 +9,7 @@ use crate::normalize::{LogSeverity, without_colors_at_start};
 /// How far into a line its timestamp may start.
 pub(super) const SEARCHED_BYTES: usize = 256;
 /// How far into a line a time of day is still taken for a part of the header.
-const HEADER_BYTES: usize = 80;
+pub(super) const HEADER_BYTES: usize = 80;
 /// How far a timestamp starts before its first colon.
 const DATE_BYTES_MAX: usize = 20;
 /// How many header words may precede a timestamp that has no brackets, no key and no level after it.
@@ -29,6 +29,11 @@ fn is_level(word: &[u8]) -> bool {
         [b'[', level @ .., b']'] => LogSeverity::of_any_language(level).is_some(),
         _ => !is_prose(word) && LogSeverity::of_any_language(word).is_some(),
     }
+}
+
+/// Returns true for a process as syslog names it: `nginx[7]:`.
+fn is_process(word: &[u8]) -> bool {
+    matches!(word, [.., b'0'..=b'9', b']', b':'])
 }
 
 /// Returns true if `before` introduces a value or a quotation.
@@ -51,6 +56,11 @@ pub(super) fn resembles_timestamp(line: &[u8]) -> bool {
     let start = line.strip_prefix(b"[").unwrap_or(line);
     let digits = |bytes| start.iter().take(bytes).filter(|byte| byte.is_ascii_digit()).count();
     digits(4) == 4 && digits(DATE_BYTES_MAX) >= 10 || first_clock(line).is_some_and(|at| !is_quoting(&line[..at]))
+}
+
+/// Returns true if a line has a logger's header, so that it is no part of the record before it.
+pub(super) fn names_process(line: &[u8]) -> bool {
+    !line.first().is_some_and(u8::is_ascii_whitespace) && words(line).take(2).any(is_process)
 }
 
 /// Finds a timestamp after a short header: `INFO 2026-..`, `https 2026-..`, `1:M 21 Dec 2026 ..`, `# Time: 2026-..`, `"2026-..",`.
@@ -100,7 +110,6 @@ pub(super) fn beside_marker(line: &[u8], time_context: &TimestampDefaults) -> Op
             time_context.parse_start(&line[at..]).map(|(time, length)| (&line[..at], time, &line[at + length..]))
         })?;
     let has_level_after = words(after).next().is_some_and(is_level) && words(after).nth(1).is_some();
-    let is_process = |word: &[u8]| matches!(word, [.., b'0'..=b'9', b']', b':']);
     let mut header = words(before);
     let is_marked = match [header.next(), header.next(), header.next()] {
         _ if line[0].is_ascii_whitespace() || after.trim_ascii().is_empty() => false,

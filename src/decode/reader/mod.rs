@@ -266,8 +266,8 @@ impl LogReader {
         first.map_or(0, |first| self.splitter.line().saturating_sub(first))
     }
 
-    /// Returns the number of lines whose date was not used, because it is unreadable or the other lines have theirs elsewhere.
-    pub fn quoted_dates(&self) -> usize {
+    /// Returns the number of lines whose timestamp is missing, unreadable or not where the other lines have theirs.
+    pub fn undated_lines(&self) -> usize {
         self.layout.as_ref().map_or(0, |layout| layout.unused)
     }
 

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use millpond_base::time::{DateOrder, ParsedTime};
 
 use super::RecordAtLine;
-use super::header::resembles_timestamp;
+use super::header::{names_process, resembles_timestamp};
 use super::line::service;
 use super::trace::TraceLineKind;
 use super::unix_time::DAY_NANOS;
@@ -80,7 +80,7 @@ pub(super) struct TimeLayout {
     is_in_message: bool,
     /// Set if the last line with a time ends with a colon, so that another program's output may follow.
     is_announced: bool,
-    /// The number of lines whose date was not accepted or not readable.
+    /// The number of lines whose date was missing, not accepted or not readable.
     pub(super) unused: usize,
     pub(super) is_of_spark: bool,
 }
@@ -167,9 +167,9 @@ impl TimeLayout {
         entry
     }
 
-    /// Counts a line in which no date was found, if it seems to have one and there is a time to inherit.
+    /// Counts a line in which no date was found, if it should have one and there is a time to inherit.
     fn note_untimed(&mut self, line: &[u8]) {
-        self.unused += usize::from(self.previous.is_some() && resembles_timestamp(line));
+        self.unused += usize::from(self.previous.is_some() && (resembles_timestamp(line) || names_process(line)));
         let is_unsettled = self.standard == 0 && self.inner.max(self.undated_records) < DECIDING_LINES;
         if is_unsettled && service(line).is_none() {
             self.has_banner |= self.inner == 0;

@@ -2,6 +2,7 @@
 
 use millpond_base::time::{ParsedTime, TimestampDefaults, days_since_epoch, to_nanos};
 
+use super::header::HEADER_BYTES;
 use super::time_layout::TimePlace;
 use crate::normalize::time_of_value;
 
@@ -55,9 +56,20 @@ pub(super) fn unmistakable(text: &[u8], time_context: &TimestampDefaults) -> Opt
         // A date with a time of day is read instead, because the number may then be an id.
         (b' ', (4, _)) if time_context.parse_start(rest).is_none() => {
             let days = days_since_epoch(part(0, 4)?, part(5, 2)?, part(8, 2)?)?;
-            number(text, time_context).filter(|nanos| days.abs_diff(nanos / DAY_NANOS) <= 1)
+            let nanos = number(text, time_context).filter(|nanos| days.abs_diff(nanos / DAY_NANOS) <= 1)?;
+            Some(nanos + fraction_of_second(nanos, rest).unwrap_or(0))
         }
         _ => None,
     };
     nanos.map(ParsedTime::At)
+}
+
+/// Returns the microseconds, in nanoseconds, of a later column that repeats the second of `nanos` as a time of day.
+fn fraction_of_second(nanos: i64, columns: &[u8]) -> Option<i64> {
+    columns[..columns.len().min(HEADER_BYTES)].windows(11).find_map(|text| match text {
+        [b':' | b'.', _, _, b'.', micros @ .., b' '] if split_digits(micros).1.is_empty() => {
+            (integer(&text[1..3], 10)? == nanos / 1_000_000_000 % 60).then_some(integer(micros, 10)? * 1_000)
+        }
+        _ => None,
+    })
 }

@@ -11,7 +11,7 @@ fn after_timed_line(line: &str) -> (i64, usize) {
     reader.feed(format!("2026-12-21 20:00:00 INFO x\n{line}\n").into());
     reader.end();
     let last = std::iter::from_fn(|| reader.next_entry()).last().unwrap().unwrap();
-    (summarize(&last).1.unwrap() / SECOND, reader.quoted_dates())
+    (summarize(&last).1.unwrap() / SECOND, reader.undated_lines())
 }
 
 #[test]
@@ -50,6 +50,10 @@ fn timestamps_of_less_common_programs_are_detected() {
         assert_single_record(line, line, Some(0), &[]);
     }
     assert_eq!(summarize(&entries("20261221-20:0:0:7|x")[0]).1, Some(7_000_000));
+    for (second, nanos) in [("00", 675_872_000), ("07", 0)] {
+        let line = format!("- 1797883200 2026.12.21 node-7 2026-12-21-12.00.{second}.675872 x");
+        assert_eq!(summarize(&entries(line)[0]).1, Some(nanos));
+    }
     assert!(entries("03/10 20:00:00 x")[0].record.time.is_ambiguous());
 }
 
@@ -222,11 +226,13 @@ fn chinese_utf_16_needs_no_byte_order_mark() {
 }
 
 #[test]
-fn an_unreadable_timestamp_is_counted_but_a_continuation_line_is_not() {
-    for line in ["2026-12-21 25:61:00 x", "20:30:00.123 x", "gru 21 20:30:00 x", "2026_12_21_203000 x"] {
+fn an_unreadable_or_missing_timestamp_is_counted_but_a_continuation_line_is_not() {
+    for line in
+        ["2026-12-21 25:61:00 x", "20:30:00.123 x", "gru 21 20:30:00 x", "2026_12_21_203000 x", "web sshd[7]: x"]
+    {
         assert_eq!(after_timed_line(line), (0, 1), "{line}");
     }
-    for line in ["FROM orders", "  at 10:30:00", "elapsed: 00:00:07", "10.100.200.123 is up"] {
+    for line in ["FROM orders", "  at 10:30:00", "elapsed: 00:00:07", "10.100.200.123 is up", "  rows[7]: x"] {
         assert_eq!(after_timed_line(line), (0, 0), "{line}");
     }
 }

@@ -242,10 +242,10 @@ impl SendBatchBuilder {
         if let Some(notice) = reader.time_notice() {
             self.warn(notice);
         }
-        if reader.quoted_dates() > 0 {
-            let lines = pluralize(reader.quoted_dates() as u64, "lines");
+        if reader.undated_lines() > 0 {
+            let lines = pluralize(reader.undated_lines() as u64, "lines");
             self.warn(format_args!(
-                "the date in {lines} is not used, because it is unreadable or the other lines have their timestamp in another place; \
+                "in {lines}, the timestamp is missing, unreadable or not where the other lines have theirs; \
                  the time of the line before applies, if it has one (see --time-format)"
             ));
         }
