@@ -955,6 +955,24 @@ fn a_secret_in_a_list_or_in_the_debug_output_of_a_program_is_replaced_whole() {
 }
 
 #[test]
+fn a_secret_is_found_in_a_cell_of_csv_a_list_of_arguments_and_typographic_quotes() {
+    let redact = pipeline("{kind='redact', fields=['password', '密码']}");
+    for template in [
+        r#"bob,"{""password"": ""@"", ""a"": 1}""#,
+        r#"bob,"<a password=""@""/>""#,
+        r#"password="" user="ann" password="@""#,
+        r#"{"password":"","a":"b","arg":"--password","next":"c","argv":["--password","@"]}"#,
+        "Command '['mysql', '--password', '@', '--password', '--verbose']' failed",
+        "[('password', '@'), (b'password', b'@')] in ['password', 'email']",
+        "{'password': u'@'} password=“@” 密码为：「@」 密码【@】",
+    ] {
+        assert_eq!(redacted(&redact, &template.replace('@', "correct horse")), template.replace('@', "#"));
+    }
+    let row = run(ALL, &[r#"bob,"hun""ter""#], &[("password", r#"hun"ter"#)]);
+    assert_eq!(only_line(&row), Some(r#"bob,"[REDACTED]""#));
+}
+
+#[test]
 fn a_condition_that_cannot_be_evaluated_keeps_the_record_and_runs_a_redaction() {
     for (stage, expected) in [
         (r#"{kind='drop', match='| json | level != "error"'}"#, "n=x 1"),

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use memchr::memmem;
 use millpond_base::label::{NUMBER_MARK, field_name, label_name};
 use millpond_base::words::is_inside_word;
 use millpond_query::filters::line_regex;
@@ -34,10 +35,16 @@ pub(super) const QUOTES: [&[u8]; 15] = [
 ];
 const SEPARATORS: [&[u8]; 8] = [b"=>", b"=", b":", b"%3D", b"%3A", "：".as_bytes(), "＝".as_bytes(), br"\uff1a"];
 /// What Python and Rust print before the quote of a value.
-const WRAPPERS: [&[u8]; 3] = [b"Some(", b"String(", b"b"];
+const WRAPPERS: [&[u8]; 4] = [b"Some(", b"String(", b"b", b"u"];
+/// Quotation marks that differ from their closing ones.
+const PAIRED_QUOTES: [(&str, &str); 4] = [("“", "”"), ("‘", "’"), ("「", "」"), ("【", "】")];
+/// Chinese for "is", as in `密码为：`.
+const COPULAS: [&[u8]; 2] = ["为".as_bytes(), "是".as_bytes()];
+/// A quote inside a cell of CSV.
+pub(super) const DOUBLED_QUOTE: &[u8] = b"\"\"";
 /// These end a value in text without spaces.
 const CLAUSE_ENDS: [&str; 3] = ["，", "；", "。"];
-/// The longest list after a key without quotes.
+/// The longest list after a key without quotes, and the longest value in paired quotes.
 const LIST_BYTES_MAX: usize = 256;
 /// A shorter key must start a word, so that `pin` is not found in `spin`.
 const DISTINCT_KEY_BYTES: usize = 6;
@@ -205,7 +212,14 @@ fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
     let name_end = end_of_name(text, key.end);
     let (before, name) = (text[..name_start].last(), text[name_start..name_end].to_ascii_lowercase());
     let closed = skip(text, skip(text, name_end, &QUOTES), &[b"]", b"%5D"]);
-    let spaced = skip(text, closed, &[b" "]);
+    let spaced = skip(text, skip(text, closed, &COPULAS), &[b" "]);
+    let starts_pair = [&b"('"[..], b"(b'"].iter().any(|start| text[..name_start].ends_with(start));
+    if closed > name_end && text.get(closed) == Some(&b',') && (name.starts_with(b"--") || starts_pair) {
+        return next_element(text, closed + 1);
+    }
+    if let Some(value) = in_paired_quotes(text, spaced) {
+        return Some(value);
+    }
     let is_flag = name.starts_with(b"--") && spaced > closed && text.get(spaced) != Some(&b'-');
     let separator = &text[spaced..spaced + prefix_length(&text[spaced..], &SEPARATORS).or(is_flag.then_some(0))?];
     let is_quoted = prefix_length(&text[name_end..], &QUOTES).is_some();
@@ -219,10 +233,17 @@ fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
     // In `password= next=1` the value is empty.
     let spaces: &[&[u8]] = if separator == b"=" && spaced == closed { &[] } else { &[b" ", b"\t"] };
     let start = skip(text, spaced + separator.len(), spaces);
-    let is_wrapper = |length: &usize| {
-        prefix_length(&text[start + length..], &QUOTES).is_some() && (*length > 1 || text[start + 1] == b'\'')
-    };
-    let start = start + prefix_length(&text[start..], &WRAPPERS).filter(is_wrapper).unwrap_or(0);
+    let start = after_wrapper(text, start);
+    if let Some(value) = in_paired_quotes(text, start) {
+        return Some(value);
+    }
+    // Unless the key has them too, two quotes may be an empty value.
+    if let Some(rest) = text[start..].strip_prefix(DOUBLED_QUOTE)
+        && (text[name_end..].starts_with(DOUBLED_QUOTE)
+            || rest.first().is_some_and(|next| !b" \t\r\n,;&/>)]}\\\"'".contains(next)))
+    {
+        return Some(start + 2..end_of_quoted(text, start + 2, DOUBLED_QUOTE));
+    }
     if let Some(length) = prefix_length(&text[start..], &QUOTES) {
         // The quote may instead close a JSON string that ends with the key.
         let closes = !is_quoted && length == 1 && matches!(text[start + 1..], [] | [b'}'] | [b',', b'"', ..]);
@@ -243,6 +264,29 @@ fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
     let list =
         (text.get(start) == Some(&b'[')).then(|| end_of_brackets(near, start)).filter(|end| text[end - 1] == b']');
     Some(start..end_of_bare(text, start, kind).max(list.unwrap_or(0)))
+}
+
+fn after_wrapper(text: &[u8], start: usize) -> usize {
+    let is_wrapper = |length: &usize| {
+        prefix_length(&text[start + length..], &QUOTES).is_some() && (*length > 1 || text[start + 1] == b'\'')
+    };
+    start + prefix_length(&text[start..], &WRAPPERS).filter(is_wrapper).unwrap_or(0)
+}
+
+/// Returns the string after a comma in a list of arguments, unless it is the next flag or the key of an object.
+fn next_element(text: &[u8], at: usize) -> Option<Range<usize>> {
+    let quote = after_wrapper(text, skip(text, at, &[b" "]));
+    let start =
+        quote + prefix_length(&text[quote..], &[DOUBLED_QUOTE]).or_else(|| prefix_length(&text[quote..], &QUOTES))?;
+    let end = (!text[start..].starts_with(b"--")).then(|| end_of_quoted(text, start, &text[quote..start]))?;
+    (text.get(end + start - quote) != Some(&b':')).then_some(start..end)
+}
+
+fn in_paired_quotes(text: &[u8], at: usize) -> Option<Range<usize>> {
+    let (open, close) = PAIRED_QUOTES.iter().find(|(open, _)| text[at..].starts_with(open.as_bytes()))?;
+    let start = at + open.len();
+    let length = memmem::find(&text[start..text.len().min(start + LIST_BYTES_MAX)], close.as_bytes())?;
+    Some(start..start + length)
 }
 
 pub(super) fn end_of_quoted(text: &[u8], mut at: usize, quote: &[u8]) -> usize {

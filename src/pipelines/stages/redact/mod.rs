@@ -23,7 +23,7 @@ use millpond_base::limits::{
 use millpond_base::record::SharedText;
 use serde::Deserialize;
 
-use self::keys::SecretKeys;
+use self::keys::{DOUBLED_QUOTE, SecretKeys};
 use self::patterns::{SecretPattern, is_key_material};
 use super::{Stage, StageContext, Verdict};
 use crate::record::{PipelineRecord, is_named};
@@ -287,6 +287,10 @@ impl RedactStage {
             }
             if is_secret && !value.is_empty() && !is_keyword(value) && !known.contains(value) {
                 spans.extend(repetitions(line, value));
+            }
+            if is_secret && value.contains(&b'"') {
+                let cell = value.split(|byte| *byte == b'"').collect::<Vec<_>>().join(DOUBLED_QUOTE);
+                spans.extend(repetitions(line, &cell));
             }
             for part in parts.take(REDACTION_SEARCHED_SECRETS_MAX.saturating_sub(unique.len())) {
                 spans.extend(occurrences(line, part));
