@@ -14,9 +14,9 @@ static PASSING: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(pattern).expect("a valid pattern")
 });
 
-/// A number that the word before it shows to be a task's. Others may name a host or a port.
+/// A number that the word before it shows to be a task's, or the date of a log of IIS. Others may name a host or a port.
 static NUMBERED_TASK: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(r"(?i-u)(?:\b(?:build|job|run|slurm|task)(?:[-_.]|s/)|(?u:任务|作业|ジョブ|タスク|작업)[-_.]?)\d{3,}(?:_\d+)?\b")
+    Regex::new(r"(?i-u)(?:\b(?:build|job|run|slurm|task)(?:[-_.]|s?/|\.[oe])|\bu_ex|(?u:任务|作业|ジョブ|タスク|작업)[-_.]?)\d{3,}(?:_\d+)?\b")
         .expect("a valid pattern")
 });
 
@@ -156,6 +156,8 @@ mod tests {
             ("/slurm-123456_7.out", "/slurm-*.out"),
             ("/job_123456.log", "/job_*.log"),
             ("/backup-29987654-x2k4p.log", "/backup-*.log"),
+            ("/build/417/u_ex270103.log", "/build/*/u_ex*.log"),
+            ("/job.o1234", "/job.o*"),
             ("/worker-7d9f8b6c5d-x2k4p.log", "/worker-*.log"),
             (
                 "/application_1797883200000_0001/container_1797883200000_0001_01_000002/stderr",
