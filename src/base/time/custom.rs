@@ -34,8 +34,8 @@ impl TimeFormat {
         if let Some(unix_time) = read.timestamp() {
             read = unix_time.into();
         }
-        // The name of a zone would be ignored.
-        if read.iana_time_zone().is_some() && read.offset().is_none() {
+        // The name of a zone would be ignored, and a hyphen before the year is a separator.
+        if read.iana_time_zone().is_some() && read.offset().is_none() || read.year().is_some_and(i16::is_negative) {
             return None;
         }
         let (month, day) =

@@ -555,6 +555,10 @@ impl<'a> TimestampParser<'a> {
         }
         let word = if matches!(self.0, [_, b'm' | b'M', ..]) { self.word() } else { b"" };
         let half = match word {
+            // A host or a logger, such as `pm-web1`.
+            b"am" | b"pm" if matches!(self.0, [b'-' | b'.' | b'_', next, ..] | [next, ..] if next.is_ascii_alphanumeric()) => {
+                None
+            }
             word if word.eq_ignore_ascii_case(b"am") => Some(false),
             word if word.eq_ignore_ascii_case(b"pm") => Some(true),
             _ => None,
@@ -624,7 +628,9 @@ impl<'a> TimestampParser<'a> {
             _ => return None,
         };
         self.0 = &self.0[1..];
+        let may_be_number = sign < 0 && !is_apart && !is_named;
         let (hours, minutes) = match self.number(4)? {
+            number if may_be_number && self.ends_other_number(number) => return None,
             (both, 4) => (both / 100, both % 100),
             (hours, 2) if self.eat(b':').is_some() => (hours, self.number(2).filter(|(_, digits)| *digits == 2)?.0),
             (hours, 1) if is_named => (hours, 0),
@@ -632,6 +638,15 @@ impl<'a> TimestampParser<'a> {
             _ => return None,
         };
         (hours <= 23 && minutes <= 59).then_some(sign * (hours * 3_600 + minutes * 60))
+    }
+
+    /// Distinguishes the offset in `20:00:00-0500-INFO` from the process in `20:00:00-1002-INFO` and the line in `20:00:00-12-INFO`.
+    fn ends_other_number(&self, (number, digits): (i64, usize)) -> bool {
+        match (digits, self.0) {
+            (_, [] | [b':', b'0'..=b'9', ..]) => false,
+            (4, [next, ..]) => next.is_ascii_digit() || number > 1_200 || number % 100 % 30 != 0,
+            (_, [next, ..]) => number > 12 || number >= 10 && *next == b'-',
+        }
     }
 
     /// Distinguishes the offset in `20:00:00 -03 [77] LOG:` from the number in `20:00:00 -12 degrees`.

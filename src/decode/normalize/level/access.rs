@@ -28,7 +28,8 @@ impl<'a> AccessLine<'a> {
         let quote = memchr::memchr(b'"', &line[..line.len().min(LEVEL_SCAN_BYTES)])?;
         let (before, rest) = (line[..quote].strip_suffix(b"] ")?, &line[quote + 1..]);
         let (header, time) = before.split_at(memchr::memrchr(b'[', before)?);
-        (time.len() <= TIME_BYTES_MAX && time.get(3) == Some(&b'/')).then_some(())?;
+        let is_time = matches!(time, [_, _, _, b'/', ..] | [_, _, _, _, _, b'-', _, _, b'-', _, _, b'T', ..]);
+        (time.len() <= TIME_BYTES_MAX && is_time).then_some(())?;
         // Apache escapes a quote and a backslash with a backslash.
         let is_end = |at: &usize| rest[..*at].iter().rev().take_while(|byte| **byte == b'\\').count().is_multiple_of(2);
         let (request, rest) = rest.split_at(memchr::memchr_iter(b'"', rest).find(is_end)?);
@@ -83,9 +84,11 @@ mod tests {
             (r#"GET /\" 500 0 HTTP/1.1" 200 5"#, false),
             (r#"GET /" 5000"#, false),
         ] {
-            let line = format!("::1 - - [21/Dec/2026:20:00:00 +0000] \"{rest}");
-            assert_eq!(of_line(line.as_bytes()) == LogSeverity::Error, is_error, "{rest}");
-            assert_eq!(level_of_priority(6, &[], line.as_bytes()) == LogSeverity::Error, is_error, "{rest}");
+            for time in ["21/Dec/2026:20:00:00 +0000", "2026-12-21T20:00:00+00:00"] {
+                let line = format!("::1 - - [{time}] \"{rest}");
+                assert_eq!(of_line(line.as_bytes()) == LogSeverity::Error, is_error, "{rest}");
+                assert_eq!(level_of_priority(6, &[], line.as_bytes()) == LogSeverity::Error, is_error, "{rest}");
+            }
         }
     }
 }
