@@ -59,8 +59,18 @@ pub(super) fn resembles_timestamp(line: &[u8]) -> bool {
 }
 
 /// Returns true if a line has a logger's header, so that it is no part of the record before it.
-pub(super) fn names_process(line: &[u8]) -> bool {
-    !line.first().is_some_and(u8::is_ascii_whitespace) && words(line).take(2).any(is_process)
+pub(super) fn has_header(line: &[u8]) -> bool {
+    let start = &line[..line.len().min(HEADER_BYTES)];
+    starts_with_level(line)
+        || !line.first().is_some_and(u8::is_ascii_whitespace) && words(start).take(2).any(is_process)
+}
+
+/// Returns true for `INFO x`, `[INFO] x` and `INFO:root:x`.
+pub(super) fn starts_with_level(line: &[u8]) -> bool {
+    let line = without_colors_at_start(line);
+    let line = line.strip_prefix(b"[").unwrap_or(line);
+    let (word, rest) = line.split_at(line.iter().take_while(|byte| byte.is_ascii_uppercase()).count());
+    word.len() > 2 && matches!(rest, [b' ' | b'\t' | b':' | b']' | b'\x1b', ..]) && LogSeverity::of_word(word).is_some()
 }
 
 /// Finds a timestamp after a short header: `INFO 2026-..`, `https 2026-..`, `1:M 21 Dec 2026 ..`, `# Time: 2026-..`, `"2026-..",`.

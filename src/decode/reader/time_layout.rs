@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use millpond_base::time::{DateOrder, ParsedTime};
 
 use super::RecordAtLine;
-use super::header::{names_process, resembles_timestamp};
+use super::header::{has_header, resembles_timestamp, starts_with_level};
 use super::line::service;
 use super::trace::TraceLineKind;
 use super::unix_time::DAY_NANOS;
@@ -55,6 +55,8 @@ enum Vote {
     #[default]
     NotHeld,
     Lost,
+    /// Lost because most records have no date at all, so that one beside a level is a quotation too.
+    Undated,
     Won,
     /// Won by dates in sentences, which remains a guess.
     WonInSentences,
@@ -91,14 +93,22 @@ impl TimeLayout {
         let is_in_doubt = self.standard == 0
             && match line.place {
                 Some(TimePlace::Inner | TimePlace::Sentence) => self.inner <= 2 * self.undated_records,
-                Some(TimePlace::Header) => self.has_banner && self.inner == 0,
-                Some(TimePlace::Standard | TimePlace::FirstCell) | None => false,
+                Some(TimePlace::Header) => self.inner == 0,
+                Some(TimePlace::Standard | TimePlace::FirstCell) => {
+                    self.inner == 0 && self.may_be_message(line.bytes())
+                }
+                None => false,
             };
         if self.held.is_empty() && !is_in_doubt {
             return Some(line);
         }
         self.held.push(line);
         None
+    }
+
+    /// Returns true if a date in the standard place could also be the start of a message, or the output of a `print`.
+    fn may_be_message(&self, line: &[u8]) -> bool {
+        starts_with_level(line) || self.undated_records > 0 && !has_level(line)
     }
 
     /// Takes over what another reader has learnt from the start of the file. Its last time is long past.
@@ -120,10 +130,22 @@ impl TimeLayout {
         self.vote == Vote::WonInSentences
     }
 
-    /// Releases the held lines. A logger dates each record, so their dates are timestamps only if few records lack one. A run of lines
-    /// without a level counts once and weighs less, because it may be a banner or the rest of a message.
+    /// Releases the held lines. A logger dates each record, so their dates are timestamps only if few records lack one.
     pub(super) fn vote(&mut self) -> Vec<SearchedLine> {
         let Some(first) = self.held.first() else { return Vec::new() };
+        let dated = usize::from(self.inner) + self.held.iter().filter(|line| line.place.is_some()).count();
+        let undated = self.held.iter().filter(|line| line.place.is_none() && starts_with_level(line.bytes())).count();
+        self.vote = match first.place {
+            _ if usize::from(self.undated_records) + undated > 2 * dated => Vote::Undated,
+            Some(TimePlace::Standard | TimePlace::FirstCell) => Vote::NotHeld,
+            Some(TimePlace::Header) if !self.has_banner => Vote::NotHeld,
+            _ => self.vote_on_inner_date(first),
+        };
+        std::mem::take(&mut self.held)
+    }
+
+    /// A run of lines without a level counts once and weighs less, because it may be a banner or the rest of a message.
+    fn vote_on_inner_date(&self, first: &SearchedLine) -> Vote {
         let (has_levels, is_sentence) = (has_level(first.bytes()), first.place == Some(TimePlace::Sentence));
         // A shell's history and MySQL's slow log have each time in a comment, on a line of its own.
         let counts_runs = !has_levels && !first.bytes().starts_with(b"#");
@@ -144,12 +166,11 @@ impl TimeLayout {
                 }
             }
         }
-        self.vote = match (dated > against, is_sentence) {
+        match (dated > against, is_sentence) {
             (true, false) => Vote::Won,
             (true, true) if dated > 1 => Vote::WonInSentences,
             _ => Vote::Lost,
-        };
-        std::mem::take(&mut self.held)
+        }
     }
 
     /// Returns the record, without its date if that is not its time.
@@ -169,7 +190,7 @@ impl TimeLayout {
 
     /// Counts a line in which no date was found, if it should have one and there is a time to inherit.
     fn note_untimed(&mut self, line: &[u8]) {
-        self.unused += usize::from(self.previous.is_some() && (resembles_timestamp(line) || names_process(line)));
+        self.unused += usize::from(self.previous.is_some() && (resembles_timestamp(line) || has_header(line)));
         let is_unsettled = self.standard == 0 && self.inner.max(self.undated_records) < DECIDING_LINES;
         if is_unsettled && service(line).is_none() {
             self.has_banner |= self.inner == 0;
@@ -187,10 +208,15 @@ impl TimeLayout {
             None => time.abs_diff(now) < CURRENT_NANOS,
         };
         let nanos = time.in_order(Some(DateOrder::DayFirst));
+        let is_lost = matches!(self.vote, Vote::Lost | Vote::Undated);
+        let is_undated = self.vote == Vote::Undated && self.standard == 0;
         let is_own = match place {
-            TimePlace::Header if self.vote == Vote::Lost && self.standard == 0 => nanos.is_some_and(continues),
+            TimePlace::Header if is_lost && self.standard == 0 => nanos.is_some_and(continues),
+            TimePlace::Standard | TimePlace::FirstCell if is_undated && self.may_be_message(line) => {
+                nanos.is_some_and(continues)
+            }
             TimePlace::Standard | TimePlace::Header | TimePlace::FirstCell => !self.is_printed(time, place, line),
-            TimePlace::Inner if self.vote != Vote::Lost && self.standard <= self.inner => true,
+            TimePlace::Inner if !is_lost && self.standard <= self.inner => true,
             TimePlace::Sentence if self.is_guessed() => true,
             TimePlace::Inner | TimePlace::Sentence => nanos.is_some_and(continues),
         };

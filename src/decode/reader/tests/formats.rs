@@ -36,6 +36,13 @@ fn timestamps_of_less_common_programs_are_detected() {
         "[22-Dec-2026 04:00:00 PRC] PHP Warning: x",
         "\x1b[32mDec 21 \x1b[0m\x1b[33m20:00:00\x1b[0m x",
         &format!("@40000000{:08x}00000000 x", AT / SECOND + 10),
+        "2026-12-21 20:00:00,000-1002-INFO-x",
+        "2026-12-21 20:00:00,000-10005 x",
+        "2026-12-21 20:00:00,000-12-INFO-x",
+        "2026-12-21 15:00:00-0500-INFO-x",
+        "Dec 21 20:00:00 pm-host sshd[1]: x",
+        "2026-12-21 20:00:00 am.worker INFO x",
+        "2026-12-21 08:00:00 PM-INFO-x",
         "#1797883200",
         "#+1797883200",
         "[1797883200000] x",
@@ -119,9 +126,13 @@ fn a_date_in_a_sentence_is_a_time_only_if_the_lines_of_the_file_agree() {
         "INFO:live:resuming at time=@\nINFO:live:tick",
         "tick\norder=7 time=2026-12-21T20:00:00Z\ndb down",
         "INFO a\nINFO b\nINFO:shop:replaying @ ERROR timeout\nERROR c",
+        "INFO:root:@ backfill started\nERROR:root:a\nERROR:root:b\nERROR:root:c",
+        "INFO a\nINFO @ partition loaded\nERROR b\nERROR c",
+        "INFO a\nINFO b\n@\nERROR c",
     ] {
         assert!(times(log).iter().all(Option::is_none), "{log}");
     }
+    assert_eq!(times("INFO @ a\nERROR: of a child\nINFO @ b"), [Some(0); 3]);
     assert_eq!(times("[app] [@] a\nb\nc\nd\n[app] [@] e"), [Some(0); 5]);
     assert_eq!(times(&format!("started on [@]\n{}{}", "x\n".repeat(25), "[7] [@] a\n".repeat(99))), [Some(0); 125]);
     assert_eq!(times("#1797883200\nls\n#1797883200\nexit"), [Some(0); 4]);
@@ -227,9 +238,14 @@ fn chinese_utf_16_needs_no_byte_order_mark() {
 
 #[test]
 fn an_unreadable_or_missing_timestamp_is_counted_but_a_continuation_line_is_not() {
-    for line in
-        ["2026-12-21 25:61:00 x", "20:30:00.123 x", "gru 21 20:30:00 x", "2026_12_21_203000 x", "web sshd[7]: x"]
-    {
+    for line in [
+        "2026-12-21 25:61:00 x",
+        "20:30:00.123 x",
+        "gru 21 20:30:00 x",
+        "2026_12_21_203000 x",
+        "web sshd[7]: x",
+        "INFO x",
+    ] {
         assert_eq!(after_timed_line(line), (0, 1), "{line}");
     }
     for line in ["FROM orders", "  at 10:30:00", "elapsed: 00:00:07", "10.100.200.123 is up", "  rows[7]: x"] {
@@ -247,6 +263,15 @@ fn a_literal_z_in_a_given_format_means_utc() {
     let defaults =
         TimestampDefaults { now: AT, zone: "+08:00".parse().unwrap(), format: Some("%y%m%d%H%M%SZ".parse().unwrap()) };
     assert_eq!(defaults.parse("261221200000Z"), ParsedTime::At(AT));
+}
+
+#[test]
+fn a_hyphen_before_a_date_in_a_given_format_is_no_sign() {
+    let defaults = TimestampDefaults { format: Some("%Y-%m-%d %H:%M:%S".parse().unwrap()), ..time_context() };
+    let mut reader = LogReader::of_file(InputFormat::Auto, defaults, LogFileOptions::default());
+    reader.feed("shop - INFO - 2026-12-21 20:00:00 - x\n".into());
+    reader.end();
+    assert_eq!(reader.next_entry().unwrap().unwrap().record.time, ParsedTime::At(AT));
 }
 
 #[test]
