@@ -964,9 +964,14 @@ fn a_secret_is_found_in_a_cell_of_csv_a_list_of_arguments_and_typographic_quotes
         r#"{"password":"","a":"b","arg":"--password","next":"c","argv":["--password","@"]}"#,
         "Command '['mysql', '--password', '@', '--password', '--verbose']' failed",
         "[('password', '@'), (b'password', b'@')] in ['password', 'email']",
+        r#"("password", "@") ('password', 'email', 'name') ['-password', '@'] { password: `@` }"#,
+        "password=\"\": rejected\nuser=\"\" password=\"\"|user=\"\" 密码【错误】 `password` is `unset`",
         "{'password': u'@'} password=“@” 密码为：「@」 密码【@】",
     ] {
         assert_eq!(redacted(&redact, &template.replace('@', "correct horse")), template.replace('@', "#"));
+    }
+    for template in ["[java, --password, @] -password @ 密码是@，好", "give --user, --password, or --token"] {
+        assert_eq!(redacted(&redact, &template.replace('@', "hunter2")), template.replace('@', "#"));
     }
     let row = run(ALL, &[r#"bob,"hun""ter""#], &[("password", r#"hun"ter"#)]);
     assert_eq!(only_line(&row), Some(r#"bob,"[REDACTED]""#));

@@ -36,8 +36,8 @@ pub(super) const QUOTES: [&[u8]; 15] = [
 const SEPARATORS: [&[u8]; 8] = [b"=>", b"=", b":", b"%3D", b"%3A", "：".as_bytes(), "＝".as_bytes(), br"\uff1a"];
 /// What Python and Rust print before the quote of a value.
 const WRAPPERS: [&[u8]; 4] = [b"Some(", b"String(", b"b", b"u"];
-/// Quotation marks that differ from their closing ones.
-const PAIRED_QUOTES: [(&str, &str); 4] = [("“", "”"), ("‘", "’"), ("「", "」"), ("【", "】")];
+/// The opening and closing marks of quotes that have no escapes.
+const PAIRED_QUOTES: [(&str, &str); 5] = [("`", "`"), ("“", "”"), ("‘", "’"), ("「", "」"), ("【", "】")];
 /// Chinese for "is", as in `密码为：`.
 const COPULAS: [&[u8]; 2] = ["为".as_bytes(), "是".as_bytes()];
 /// A quote inside a cell of CSV.
@@ -212,15 +212,30 @@ fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
     let name_end = end_of_name(text, key.end);
     let (before, name) = (text[..name_start].last(), text[name_start..name_end].to_ascii_lowercase());
     let closed = skip(text, skip(text, name_end, &QUOTES), &[b"]", b"%5D"]);
-    let spaced = skip(text, skip(text, closed, &COPULAS), &[b" "]);
-    let starts_pair = [&b"('"[..], b"(b'"].iter().any(|start| text[..name_start].ends_with(start));
-    if closed > name_end && text.get(closed) == Some(&b',') && (name.starts_with(b"--") || starts_pair) {
-        return next_element(text, closed + 1);
+    let said = skip(text, closed, &COPULAS);
+    let spaced = skip(text, said, &[b" "]);
+    let is_option =
+        name.starts_with(b"--") || name.starts_with(b"-") && before.is_some_and(|byte| b" \"'[".contains(byte));
+    if text.get(closed) == Some(&b',') {
+        let starts_pair = [&b"('"[..], b"(b'", b"(\""].iter().any(|start| text[..name_start].ends_with(start));
+        let ends_pair = |value: &Range<usize>| starts_pair && text.get(value.end + 1) == Some(&b')');
+        return (is_option || starts_pair)
+            .then(|| next_element(text, closed + 1))?
+            .filter(|value| is_option || ends_pair(value));
     }
-    if let Some(value) = in_paired_quotes(text, spaced) {
+    // Without a separator, only ASCII stands out from the sentence, as in `密码是123456` and `密码【123456】`.
+    let is_word = said > closed && text.get(spaced).is_some_and(u8::is_ascii_alphanumeric);
+    let word = is_word.then(|| {
+        spaced
+            ..spaced
+                + text[spaced..].iter().take_while(|byte| byte.is_ascii_graphic() && !b"\"\\".contains(byte)).count()
+    });
+    let quoted =
+        || in_paired_quotes(text, spaced).filter(|value| !text[spaced].is_ascii() && text[value.clone()].is_ascii());
+    if let Some(value) = word.or_else(quoted) {
         return Some(value);
     }
-    let is_flag = name.starts_with(b"--") && spaced > closed && text.get(spaced) != Some(&b'-');
+    let is_flag = is_option && spaced > closed && text.get(spaced) != Some(&b'-');
     let separator = &text[spaced..spaced + prefix_length(&text[spaced..], &SEPARATORS).or(is_flag.then_some(0))?];
     let is_quoted = prefix_length(&text[name_end..], &QUOTES).is_some();
     // A path or a source location, as in `/reset-password: 200` and `secret.go:42`.
@@ -237,10 +252,8 @@ fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
     if let Some(value) = in_paired_quotes(text, start) {
         return Some(value);
     }
-    // Unless the key has them too, two quotes may be an empty value.
-    if let Some(rest) = text[start..].strip_prefix(DOUBLED_QUOTE)
-        && (text[name_end..].starts_with(DOUBLED_QUOTE)
-            || rest.first().is_some_and(|next| !b" \t\r\n,;&/>)]}\\\"'".contains(next)))
+    if text[start..].starts_with(DOUBLED_QUOTE)
+        && (text[name_end..].starts_with(DOUBLED_QUOTE) || has_doubled_quotes(&text[start + 2..]))
     {
         return Some(start + 2..end_of_quoted(text, start + 2, DOUBLED_QUOTE));
     }
@@ -273,13 +286,24 @@ fn after_wrapper(text: &[u8], start: usize) -> usize {
     start + prefix_length(&text[start..], &WRAPPERS).filter(is_wrapper).unwrap_or(0)
 }
 
-/// Returns the string after a comma in a list of arguments, unless it is the next flag or the key of an object.
+/// Returns true if the text after `""` is a value with the same closing quotes, rather than what follows an empty one.
+fn has_doubled_quotes(text: &[u8]) -> bool {
+    let end = memchr::memchr2(b'"', b'\n', text);
+    end.is_some_and(|end| text[end..].starts_with(DOUBLED_QUOTE)) && !b" \t,;&/>)]}|\\\"'".contains(&text[0])
+}
+
+/// Returns the element after a comma in a list, unless it is the next flag or the key of an object.
 fn next_element(text: &[u8], at: usize) -> Option<Range<usize>> {
     let quote = after_wrapper(text, skip(text, at, &[b" "]));
-    let start =
-        quote + prefix_length(&text[quote..], &[DOUBLED_QUOTE]).or_else(|| prefix_length(&text[quote..], &QUOTES))?;
-    let end = (!text[start..].starts_with(b"--")).then(|| end_of_quoted(text, start, &text[quote..start]))?;
-    (text.get(end + start - quote) != Some(&b':')).then_some(start..end)
+    let length = prefix_length(&text[quote..], &[DOUBLED_QUOTE]).or_else(|| prefix_length(&text[quote..], &QUOTES));
+    let start = Some(quote + length.unwrap_or(0)).filter(|start| !text[*start..].starts_with(b"--"))?;
+    if start == quote {
+        // Java prints a list without quotes.
+        let end = start + text[start..].iter().take(LIST_BYTES_MAX).position(|byte| b",] \"".contains(byte))?;
+        return b",]".contains(&text[end]).then_some(start..end);
+    }
+    let end = end_of_quoted(text, start, &text[quote..start]);
+    (end < text.len() && text.get(end + start - quote) != Some(&b':')).then_some(start..end)
 }
 
 fn in_paired_quotes(text: &[u8], at: usize) -> Option<Range<usize>> {
