@@ -58,18 +58,18 @@ pub(super) fn resembles_timestamp(line: &[u8]) -> bool {
     digits(4) == 4 && digits(DATE_BYTES_MAX) >= 10 || first_clock(line).is_some_and(|at| !is_quoting(&line[..at]))
 }
 
-/// Returns true if a line has a logger's header, so that it is no part of the record before it.
-pub(super) fn has_header(line: &[u8]) -> bool {
+/// Returns true if a line names its process as syslog does, so that it is no part of the record before it.
+pub(super) fn names_process(line: &[u8]) -> bool {
     let start = &line[..line.len().min(HEADER_BYTES)];
-    starts_with_level(line)
-        || !line.first().is_some_and(u8::is_ascii_whitespace) && words(start).take(2).any(is_process)
+    !line.first().is_some_and(u8::is_ascii_whitespace) && words(start).take(2).any(is_process)
 }
 
-/// Returns true for `INFO x`, `[INFO] x` and `INFO:root:x`.
+/// Returns true for `INFO x`, `[info] x` and `INFO:root:x`.
 pub(super) fn starts_with_level(line: &[u8]) -> bool {
     let line = without_colors_at_start(line);
-    let line = line.strip_prefix(b"[").unwrap_or(line);
-    let (word, rest) = line.split_at(line.iter().take_while(|byte| byte.is_ascii_uppercase()).count());
+    let text = line.strip_prefix(b"[").unwrap_or(line);
+    let is_letter = |byte: &&u8| byte.is_ascii_uppercase() || text.len() < line.len() && byte.is_ascii_lowercase();
+    let (word, rest) = text.split_at(text.iter().take_while(is_letter).count());
     word.len() > 2 && matches!(rest, [b' ' | b'\t' | b':' | b']' | b'\x1b', ..]) && LogSeverity::of_word(word).is_some()
 }
 
@@ -132,6 +132,12 @@ pub(super) fn beside_marker(line: &[u8], time_context: &TimestampDefaults) -> Op
         [Some([b'<', b'A'..=b'Z', b'>']), None, _] => true,
         // `[812:7] `, a process and its thread. Anything else in brackets may be the key of a row.
         [Some([b'[', b'0'..=b'9', ids @ .., b']']), None, _] if ids.contains(&b':') => true,
+        // Python's default format has no time, so the date in `INFO:root:2026-.. x` starts the message.
+        [Some(word), None, _]
+            if starts_with_level(word) && word.split(|byte| *byte == b':').count() == 3 && after[0] == b' ' =>
+        {
+            false
+        }
         // `main::INFO::`
         [Some(word), None, _] if before.ends_with(b":") => word.split(|byte| *byte == b':').any(is_level),
         [first, ..] => {

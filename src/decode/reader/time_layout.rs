@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use millpond_base::time::{DateOrder, ParsedTime};
 
 use super::RecordAtLine;
-use super::header::{has_header, resembles_timestamp, starts_with_level};
+use super::header::{names_process, resembles_timestamp, starts_with_level};
 use super::line::service;
 use super::trace::TraceLineKind;
 use super::unix_time::DAY_NANOS;
@@ -19,6 +19,8 @@ const VOTING_LINES: usize = 64;
 const CURRENT_NANOS: u64 = 60_000_000_000;
 /// A time at this distance from the previous one continues the log, in the format of another writer.
 const CONTINUING_NANOS: RangeInclusive<i64> = -60_000_000_000..=3_600_000_000_000;
+/// Quoted dates are seldom this close to each other.
+const CLOCK_STEP_NANOS: RangeInclusive<i64> = 1..=240_000_000_000;
 
 /// Where in a line a date is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,9 +96,7 @@ impl TimeLayout {
             && match line.place {
                 Some(TimePlace::Inner | TimePlace::Sentence) => self.inner <= 2 * self.undated_records,
                 Some(TimePlace::Header) => self.inner == 0,
-                Some(TimePlace::Standard | TimePlace::FirstCell) => {
-                    self.inner == 0 && self.may_be_message(line.bytes())
-                }
+                Some(TimePlace::Standard | TimePlace::FirstCell) => self.inner == 0 && starts_with_level(line.bytes()),
                 None => false,
             };
         if self.held.is_empty() && !is_in_doubt {
@@ -104,11 +104,6 @@ impl TimeLayout {
         }
         self.held.push(line);
         None
-    }
-
-    /// Returns true if a date in the standard place could also be the start of a message, or the output of a `print`.
-    fn may_be_message(&self, line: &[u8]) -> bool {
-        starts_with_level(line) || self.undated_records > 0 && !has_level(line)
     }
 
     /// Takes over what another reader has learnt from the start of the file. Its last time is long past.
@@ -136,12 +131,21 @@ impl TimeLayout {
         let dated = usize::from(self.inner) + self.held.iter().filter(|line| line.place.is_some()).count();
         let undated = self.held.iter().filter(|line| line.place.is_none() && starts_with_level(line.bytes())).count();
         self.vote = match first.place {
-            _ if usize::from(self.undated_records) + undated > 2 * dated => Vote::Undated,
+            _ if usize::from(self.undated_records) + undated > 2 * dated && !self.holds_a_clock() => Vote::Undated,
             Some(TimePlace::Standard | TimePlace::FirstCell) => Vote::NotHeld,
             Some(TimePlace::Header) if !self.has_banner => Vote::NotHeld,
             _ => self.vote_on_inner_date(first),
         };
         std::mem::take(&mut self.held)
+    }
+
+    /// Returns true if the held dates advance in small steps, as those of a logger that shares its file with another do.
+    fn holds_a_clock(&self) -> bool {
+        let times = self.held.iter().filter_map(|line| line.entry.record.time.nanos());
+        times
+            .clone()
+            .zip(times.skip(1))
+            .any(|(earlier, later)| CLOCK_STEP_NANOS.contains(&later.saturating_sub(earlier)))
     }
 
     /// A run of lines without a level counts once and weighs less, because it may be a banner or the rest of a message.
@@ -190,7 +194,10 @@ impl TimeLayout {
 
     /// Counts a line in which no date was found, if it should have one and there is a time to inherit.
     fn note_untimed(&mut self, line: &[u8]) {
-        self.unused += usize::from(self.previous.is_some() && (resembles_timestamp(line) || has_header(line)));
+        // Java's default format has the level on the line after the time.
+        let is_record =
+            || names_process(line) || (self.is_in_message || self.with_level > 0) && starts_with_level(line);
+        self.unused += usize::from(self.previous.is_some() && (resembles_timestamp(line) || is_record()));
         let is_unsettled = self.standard == 0 && self.inner.max(self.undated_records) < DECIDING_LINES;
         if is_unsettled && service(line).is_none() {
             self.has_banner |= self.inner == 0;
@@ -212,7 +219,7 @@ impl TimeLayout {
         let is_undated = self.vote == Vote::Undated && self.standard == 0;
         let is_own = match place {
             TimePlace::Header if is_lost && self.standard == 0 => nanos.is_some_and(continues),
-            TimePlace::Standard | TimePlace::FirstCell if is_undated && self.may_be_message(line) => {
+            TimePlace::Standard | TimePlace::FirstCell if is_undated && starts_with_level(line) => {
                 nanos.is_some_and(continues)
             }
             TimePlace::Standard | TimePlace::Header | TimePlace::FirstCell => !self.is_printed(time, place, line),

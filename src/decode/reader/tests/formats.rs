@@ -128,11 +128,14 @@ fn a_date_in_a_sentence_is_a_time_only_if_the_lines_of_the_file_agree() {
         "INFO a\nINFO b\nINFO:shop:replaying @ ERROR timeout\nERROR c",
         "INFO:root:@ backfill started\nERROR:root:a\nERROR:root:b\nERROR:root:c",
         "INFO a\nINFO @ partition loaded\nERROR b\nERROR c",
-        "INFO a\nINFO b\n@\nERROR c",
+        "INFO:root:@ backfill started",
+        "[info] @ backfill started\n[error] a\n[error] b\n[error] c",
     ] {
         assert!(times(log).iter().all(Option::is_none), "{log}");
     }
     assert_eq!(times("INFO @ a\nERROR: of a child\nINFO @ b"), [Some(0); 3]);
+    assert_eq!(times(&format!("INFO @ a\n{}INFO 2026-12-21 20:00:01 b", "INFO x\n".repeat(9)))[..10], [Some(0); 10]);
+    assert_eq!(times("INFO:root:@:x"), [Some(0)]);
     assert_eq!(times("[app] [@] a\nb\nc\nd\n[app] [@] e"), [Some(0); 5]);
     assert_eq!(times(&format!("started on [@]\n{}{}", "x\n".repeat(25), "[7] [@] a\n".repeat(99))), [Some(0); 125]);
     assert_eq!(times("#1797883200\nls\n#1797883200\nexit"), [Some(0); 4]);
@@ -251,6 +254,15 @@ fn an_unreadable_or_missing_timestamp_is_counted_but_a_continuation_line_is_not(
     for line in ["FROM orders", "  at 10:30:00", "elapsed: 00:00:07", "10.100.200.123 is up", "  rows[7]: x"] {
         assert_eq!(after_timed_line(line), (0, 0), "{line}");
     }
+}
+
+#[test]
+fn the_second_line_of_a_record_of_java_is_not_counted_as_undated() {
+    let mut reader = LogReader::of_file(InputFormat::Auto, time_context(), LogFileOptions::default());
+    reader.feed("Dec 21, 2026 8:00:00 PM Shop main\nINFO: x\n".repeat(2).into());
+    reader.end();
+    while reader.next_entry().is_some() {}
+    assert_eq!(reader.undated_lines(), 0);
 }
 
 #[test]
