@@ -966,13 +966,24 @@ fn a_secret_is_found_in_a_cell_of_csv_a_list_of_arguments_and_typographic_quotes
         "[('password', '@'), (b'password', b'@')] in ['password', 'email']",
         r#"("password", "@") ('password', 'email', 'name') ['-password', '@'] { password: `@` }"#,
         "password=\"\": rejected\nuser=\"\" password=\"\"|user=\"\" 密码【错误】 `password` is `unset`",
+        "密码为'@' {'password': ('@')} { password: <Buffer @> }",
         "{'password': u'@'} password=“@” 密码为：「@」 密码【@】",
     ] {
         assert_eq!(redacted(&redact, &template.replace('@', "correct horse")), template.replace('@', "#"));
     }
-    for template in ["[java, --password, @] -password @ 密码是@，好", "give --user, --password, or --token"] {
+    for template in [
+        "[java, --password, @] -password @ 密码是@，好",
+        "give --user, --password, or --token",
+        "Auth -password reset failed, 密码为8位，密码是MD5加密",
+        "密码为@,userId=42 /?%E5%AF%86%E7%A0%81=@&a=1",
+    ] {
         assert_eq!(redacted(&redact, &template.replace('@', "hunter2")), template.replace('@', "#"));
     }
+    assert_eq!(
+        redacted(&redact, "password=`a`b password=`c user=bob cmd=`ls`"),
+        "password=# password=# user=bob cmd=`ls`"
+    );
+    assert_eq!(redacted(&redact, "密码为[abcd]，密码为@abc，[--password, a,b]"), "密码为#，密码为#，[--password, #]");
     let row = run(ALL, &[r#"bob,"hun""ter""#], &[("password", r#"hun"ter"#)]);
     assert_eq!(only_line(&row), Some(r#"bob,"[REDACTED]""#));
 }

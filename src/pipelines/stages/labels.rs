@@ -34,7 +34,7 @@ impl Stage for LabelsStage {
             names.chain(stage.set.iter().map(|(name, value)| (name.as_str(), value.as_str()))).collect();
         if let Some((name, _)) = labels.iter().find(|label| !is_valid_label(**label)) {
             return Err(format!(
-                "invalid label {name:?}: a name has letters, digits and `_`, as in http_method for http.method, and does not start with `__`; a \
+                "invalid label {name:?}: a name has ASCII letters, digits and `_`, as in http_method for http.method, and does not start with `__`; a \
                  value has at most {LABEL_VALUE_BYTES_MAX} bytes"
             ));
         }

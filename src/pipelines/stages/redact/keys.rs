@@ -36,10 +36,13 @@ pub(super) const QUOTES: [&[u8]; 15] = [
 const SEPARATORS: [&[u8]; 8] = [b"=>", b"=", b":", b"%3D", b"%3A", "：".as_bytes(), "＝".as_bytes(), br"\uff1a"];
 /// What Python and Rust print before the quote of a value.
 const WRAPPERS: [&[u8]; 4] = [b"Some(", b"String(", b"b", b"u"];
-/// The opening and closing marks of quotes that have no escapes.
-const PAIRED_QUOTES: [(&str, &str); 5] = [("`", "`"), ("“", "”"), ("‘", "’"), ("「", "」"), ("【", "】")];
+/// The opening and closing marks of quotes that have no escapes, of Python's tuples and of Node's buffers.
+const PAIRED_QUOTES: [(&str, &str); 7] =
+    [("`", "`"), ("('", "')"), ("<Buffer ", ">"), ("“", "”"), ("‘", "’"), ("「", "」"), ("【", "】")];
 /// Chinese for "is", as in `密码为：`.
 const COPULAS: [&[u8]; 2] = ["为".as_bytes(), "是".as_bytes()];
+/// A shorter word after a copula is part of the sentence, as in `密码为8位`.
+const SAID_BYTES_MIN: usize = 4;
 /// A quote inside a cell of CSV.
 pub(super) const DOUBLED_QUOTE: &[u8] = b"\"\"";
 /// These end a value in text without spaces.
@@ -53,7 +56,7 @@ pub(super) const FILLER_BYTES_MAX: usize = 64;
 
 pub(super) struct SecretKeys {
     plain: Regex,
-    /// Also finds the keys with JSON escapes. `None` if they are all ASCII.
+    /// Also finds the keys with the escapes of JSON and URLs. `None` if they are all ASCII.
     escaped: Option<Regex>,
     /// The label names of the keys outside ASCII, such as `gr__e`. One without letters, such as `__`, could be any field.
     label_names: Vec<String>,
@@ -89,14 +92,17 @@ pub(super) fn skip(text: &[u8], mut at: usize, tokens: &[&[u8]]) -> usize {
     at
 }
 
-/// Returns a regular expression for a word whose characters outside ASCII may be escaped as in JSON.
+/// Returns a regular expression for a word whose characters outside ASCII may be escaped as in JSON or a URL.
 fn spellings(word: &str) -> String {
     let spelling = |character: char| {
         let plain = regex_syntax::escape(character.encode_utf8(&mut [0; 4]));
         let cases = character.to_lowercase().chain(character.to_uppercase()).chain([character]);
         let cases: BTreeSet<_> = cases.filter(|case| !case.is_ascii()).collect();
         let escape = |case: char| -> String {
-            case.encode_utf16(&mut [0; 2]).iter().map(|unit| format!(r"\\{{1,2}}u{unit:04x}")).collect()
+            let in_json: String =
+                case.encode_utf16(&mut [0; 2]).iter().map(|unit| format!(r"\\{{1,2}}u{unit:04x}")).collect();
+            let in_url: String = case.encode_utf8(&mut [0; 4]).bytes().map(|byte| format!("%{byte:02x}")).collect();
+            format!("{in_json}|{in_url}")
         };
         let escaped: String = cases.into_iter().map(|case| format!("|{}", escape(case))).collect();
         format!("(?:{plain}{escaped})")
@@ -130,7 +136,7 @@ impl SecretKeys {
 
     /// Returns the places where a key is a word of a name, as in `db_password`, `dbPassword`, `PGPASSWORD` and `password1`.
     fn words<'t>(&'t self, text: &'t [u8]) -> impl Iterator<Item = Range<usize>> + 't {
-        let escaped = self.escaped.as_ref().filter(|_| text.contains(&b'\\'));
+        let escaped = self.escaped.as_ref().filter(|_| memchr::memchr2(b'\\', b'%', text).is_some());
         escaped.unwrap_or(&self.plain).find_iter(text).map(|found| found.range()).filter(|key| {
             let follows_a_word = match text[..key.start] {
                 [.., b'\\', _] | [.., b'%', _, _] | [.., b'[', _, b'm'] => false,
@@ -187,6 +193,8 @@ enum BareValue {
     Word,
     /// Like `Word`, or at the end of a clause in a script without spaces.
     Clause,
+    /// Like `Word`, or where the sentence goes on in another script.
+    Ascii,
     /// At the end of the line, as in a header.
     Line,
     /// A JSON number or constant.
@@ -197,6 +205,12 @@ enum BareValue {
 
 /// Letters outside ASCII continue a name only up to a quote or `=`. Before a colon they may be a sentence, as in `密码错误：`.
 fn end_of_name(text: &[u8], key_end: usize) -> usize {
+    // This quote opens a value.
+    if prefix_length(&text[key_end..], &COPULAS)
+        .is_some_and(|length| matches!(text[key_end + length..], [b'"' | b'\'', next, ..] if next != b':'))
+    {
+        return key_end;
+    }
     let next = |at: &usize| {
         let (character, length) = first_character(&text[*at..])?;
         (character.is_alphanumeric() || is_in_name(&text[*at])).then_some(at + length)
@@ -224,19 +238,18 @@ fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
             .filter(|value| is_option || ends_pair(value));
     }
     // Without a separator, only ASCII stands out from the sentence, as in `密码是123456` and `密码【123456】`.
-    let is_word = said > closed && text.get(spaced).is_some_and(u8::is_ascii_alphanumeric);
-    let word = is_word.then(|| {
-        spaced
-            ..spaced
-                + text[spaced..].iter().take_while(|byte| byte.is_ascii_graphic() && !b"\"\\".contains(byte)).count()
-    });
     let quoted =
-        || in_paired_quotes(text, spaced).filter(|value| !text[spaced].is_ascii() && text[value.clone()].is_ascii());
-    if let Some(value) = word.or_else(quoted) {
-        return Some(value);
+        in_paired_quotes(text, spaced).filter(|value| !text[spaced].is_ascii() && text[value.clone()].is_ascii());
+    if quoted.is_some() {
+        return quoted;
     }
-    let is_flag = is_option && spaced > closed && text.get(spaced) != Some(&b'-');
-    let separator = &text[spaced..spaced + prefix_length(&text[spaced..], &SEPARATORS).or(is_flag.then_some(0))?];
+    let word = &text[spaced..spaced + run_length(&text[spaced..], u8::is_ascii_graphic)];
+    let is_said = said > closed && word.len() >= SAID_BYTES_MIN;
+    // Some loggers put one dash before a message, as in `Auth -token refresh failed`.
+    let is_argument = name.starts_with(b"--") || !word.iter().all(u8::is_ascii_alphabetic);
+    let is_flag = is_option && is_argument && spaced > closed && !word.starts_with(b"-");
+    let separator =
+        &text[spaced..spaced + prefix_length(&text[spaced..], &SEPARATORS).or((is_flag || is_said).then_some(0))?];
     let is_quoted = prefix_length(&text[name_end..], &QUOTES).is_some();
     // A path or a source location, as in `/reset-password: 200` and `secret.go:42`.
     if separator == b":"
@@ -249,13 +262,8 @@ fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
     let spaces: &[&[u8]] = if separator == b"=" && spaced == closed { &[] } else { &[b" ", b"\t"] };
     let start = skip(text, spaced + separator.len(), spaces);
     let start = after_wrapper(text, start);
-    if let Some(value) = in_paired_quotes(text, start) {
+    if let Some(value) = in_paired_quotes(text, start).or_else(|| in_doubled_quotes(text, name_end, start)) {
         return Some(value);
-    }
-    if text[start..].starts_with(DOUBLED_QUOTE)
-        && (text[name_end..].starts_with(DOUBLED_QUOTE) || has_doubled_quotes(&text[start + 2..]))
-    {
-        return Some(start + 2..end_of_quoted(text, start + 2, DOUBLED_QUOTE));
     }
     if let Some(length) = prefix_length(&text[start..], &QUOTES) {
         // The quote may instead close a JSON string that ends with the key.
@@ -269,6 +277,7 @@ fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
         [b'%', ..] => BareValue::Encoded,
         b":" if is_quoted => BareValue::Json,
         _ if name.ends_with(b"authorization") || name.ends_with(b"cookie") => BareValue::Line,
+        [] if is_said => BareValue::Ascii,
         _ if !separator.is_ascii() => BareValue::Clause,
         _ => BareValue::Word,
     };
@@ -286,10 +295,12 @@ fn after_wrapper(text: &[u8], start: usize) -> usize {
     start + prefix_length(&text[start..], &WRAPPERS).filter(is_wrapper).unwrap_or(0)
 }
 
-/// Returns true if the text after `""` is a value with the same closing quotes, rather than what follows an empty one.
-fn has_doubled_quotes(text: &[u8]) -> bool {
-    let end = memchr::memchr2(b'"', b'\n', text);
-    end.is_some_and(|end| text[end..].starts_with(DOUBLED_QUOTE)) && !b" \t,;&/>)]}|\\\"'".contains(&text[0])
+/// Unless the key has them too, two quotes are an empty value if no others close them or a separator follows.
+fn in_doubled_quotes(text: &[u8], name_end: usize, at: usize) -> Option<Range<usize>> {
+    let (rest, start) = (text[at..].strip_prefix(DOUBLED_QUOTE)?, at + DOUBLED_QUOTE.len());
+    let is_closed = || memchr::memchr2(b'"', b'\n', rest).is_some_and(|end| rest[end..].starts_with(DOUBLED_QUOTE));
+    (text[name_end..].starts_with(DOUBLED_QUOTE) || is_closed() && !b" \t,;&/>)]}|\\\"'".contains(&rest[0]))
+        .then(|| start..end_of_quoted(text, start, DOUBLED_QUOTE))
 }
 
 /// Returns the element after a comma in a list, unless it is the next flag or the key of an object.
@@ -299,7 +310,8 @@ fn next_element(text: &[u8], at: usize) -> Option<Range<usize>> {
     let start = Some(quote + length.unwrap_or(0)).filter(|start| !text[*start..].starts_with(b"--"))?;
     if start == quote {
         // Java prints a list without quotes.
-        let end = start + text[start..].iter().take(LIST_BYTES_MAX).position(|byte| b",] \"".contains(byte))?;
+        let is_end = |at: &usize| matches!(text[*at..], [b',', b' ', ..] | [b']' | b' ' | b'"', ..]);
+        let end = (start..text.len().min(start + LIST_BYTES_MAX)).find(is_end)?;
         return b",]".contains(&text[end]).then_some(start..end);
     }
     let end = end_of_quoted(text, start, &text[quote..start]);
@@ -310,7 +322,9 @@ fn in_paired_quotes(text: &[u8], at: usize) -> Option<Range<usize>> {
     let (open, close) = PAIRED_QUOTES.iter().find(|(open, _)| text[at..].starts_with(open.as_bytes()))?;
     let start = at + open.len();
     let length = memmem::find(&text[start..text.len().min(start + LIST_BYTES_MAX)], close.as_bytes())?;
-    Some(start..start + length)
+    // An ASCII mark may be the first character of a value without quotes.
+    let is_end = text.get(start + length + close.len()).is_none_or(|next| b" ,;})]\r\n\\\"".contains(next));
+    (is_end || !open.is_ascii()).then_some(start..start + length)
 }
 
 pub(super) fn end_of_quoted(text: &[u8], mut at: usize, quote: &[u8]) -> usize {
@@ -359,6 +373,7 @@ fn end_of_bare(text: &[u8], mut at: usize, kind: BareValue) -> usize {
             rest if kind == BareValue::Clause && CLAUSE_ENDS.iter().any(|end| rest.starts_with(end.as_bytes())) => {
                 return at;
             }
+            [0x80..=0xff, ..] if kind == BareValue::Ascii => return at,
             [b'&' | b';' | b',', rest @ ..] if starts_a_pair(rest) => return at,
             [b',' | b'}' | b']' | b'\\', ..] if kind == BareValue::Json => return at,
             [b'%', b'2', b'6', ..] if kind == BareValue::Encoded => return at,
