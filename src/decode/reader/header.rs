@@ -132,11 +132,9 @@ pub(super) fn beside_marker(line: &[u8], time_context: &TimestampDefaults) -> Op
         [Some([b'<', b'A'..=b'Z', b'>']), None, _] => true,
         // `[812:7] `, a process and its thread. Anything else in brackets may be the key of a row.
         [Some([b'[', b'0'..=b'9', ids @ .., b']']), None, _] if ids.contains(&b':') => true,
-        // Python's default format has no time, so the date in `INFO:root:2026-.. x` starts the message.
-        [Some(word), None, _]
-            if starts_with_level(word) && word.split(|byte| *byte == b':').count() == 3 && after[0] == b' ' =>
-        {
-            false
+        // Python's default format has no time, so the date in `INFO:root:2026-.. x` starts the message, unless it is one more column.
+        [Some(word), None, _] if starts_with_level(word) && word.split(|byte| *byte == b':').count() == 3 => {
+            word.ends_with(b":") && matches!(after, [b':', next, ..] if *next != b' ')
         }
         // `main::INFO::`
         [Some(word), None, _] if before.ends_with(b":") => word.split(|byte| *byte == b':').any(is_level),

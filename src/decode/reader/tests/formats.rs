@@ -129,6 +129,8 @@ fn a_date_in_a_sentence_is_a_time_only_if_the_lines_of_the_file_agree() {
         "INFO:root:@ backfill started\nERROR:root:a\nERROR:root:b\nERROR:root:c",
         "INFO a\nINFO @ partition loaded\nERROR b\nERROR c",
         "INFO:root:@ backfill started",
+        "INFO:root:@: loaded",
+        "INFO:root:@, loaded",
         "[info] @ backfill started\n[error] a\n[error] b\n[error] c",
     ] {
         assert!(times(log).iter().all(Option::is_none), "{log}");
