@@ -984,6 +984,7 @@ fn a_secret_is_found_in_a_cell_of_csv_a_list_of_arguments_and_typographic_quotes
         "password=# password=# user=bob cmd=`ls`"
     );
     assert_eq!(redacted(&redact, "密码为[abcd]，密码为@abc，[--password, a,b]"), "密码为#，密码为#，[--password, #]");
+    assert_eq!(redacted(&redact, "password=“a”b x"), "password=# x");
     let row = run(ALL, &[r#"bob,"hun""ter""#], &[("password", r#"hun"ter"#)]);
     assert_eq!(only_line(&row), Some(r#"bob,"[REDACTED]""#));
 }

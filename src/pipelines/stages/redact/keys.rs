@@ -322,9 +322,11 @@ fn in_paired_quotes(text: &[u8], at: usize) -> Option<Range<usize>> {
     let (open, close) = PAIRED_QUOTES.iter().find(|(open, _)| text[at..].starts_with(open.as_bytes()))?;
     let start = at + open.len();
     let length = memmem::find(&text[start..text.len().min(start + LIST_BYTES_MAX)], close.as_bytes())?;
-    // An ASCII mark may be the first character of a value without quotes.
-    let is_end = text.get(start + length + close.len()).is_none_or(|next| b" ,;})]\r\n\\\"".contains(next));
-    (is_end || !open.is_ascii()).then_some(start..start + length)
+    // The marks may be characters of a value without quotes.
+    let end = start + length + close.len();
+    let is_end =
+        |next: &u8| if open.is_ascii() { b" ,;})]\r\n\\\"".contains(next) } else { !next.is_ascii_alphanumeric() };
+    text.get(end).is_none_or(is_end).then_some(start..start + length)
 }
 
 pub(super) fn end_of_quoted(text: &[u8], mut at: usize, quote: &[u8]) -> usize {
