@@ -303,6 +303,10 @@ impl Log {
         if let Some(notice) = parser.assembler.time_notice() {
             turn.sink.report.warn(format!("{}: {notice}", position.origin));
         }
+        if position.origin.contains(char::REPLACEMENT_CHARACTER) {
+            let why = "the path is not UTF-8, so other files may get the same labels; rename it, or give it labels";
+            turn.sink.report.warn(format!("{}: {why}", position.origin));
+        }
         if parser.assembler.undated_lines() > 0 {
             let why = "in some lines, the timestamp is missing, unreadable or not where the other lines have theirs";
             turn.sink.report.warn(format!("{}: {why}", position.origin));

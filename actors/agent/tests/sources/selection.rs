@@ -38,6 +38,17 @@ fn patterns_and_exclusions_select_files_that_appear_at_any_time() {
 }
 
 #[test]
+fn a_file_whose_name_is_not_utf_8_is_read_with_a_warning() {
+    use std::os::unix::ffi::OsStrExt as _;
+
+    let mut follower = Follower::new(&["*.log"]);
+    std::fs::write(follower.path("").join(std::ffi::OsStr::from_bytes(b"\xb6\xa9.log")), "a\n").unwrap();
+    let output = follower.run(3);
+    assert!(output.has_warning("is not UTF-8"));
+    assert_eq!(output.sorted_lines(), ["a"]);
+}
+
+#[test]
 fn a_file_with_several_names_is_read_once_and_followed_where_it_is_rotated() {
     let mut follower = Follower::new(&["links/**/*.log", "alias/*.log"]);
     create(&follower, &["real/app.log", "links/own.log"]);
