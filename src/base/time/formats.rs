@@ -554,11 +554,10 @@ impl<'a> TimestampParser<'a> {
             return Some(half.eq_ignore_ascii_case(&b'p'));
         }
         let word = if matches!(self.0, [_, b'm' | b'M', ..]) { self.word() } else { b"" };
+        let continues_name = matches!(self.0, [b'-' | b'.' | b'_', b'a'..=b'z' | b'0'..=b'9', ..] | [b'0'..=b'9', ..]);
         let half = match word {
             // A host or a logger, such as `pm-web1`.
-            b"am" | b"pm" if matches!(self.0, [b'-' | b'.' | b'_', next, ..] | [next, ..] if next.is_ascii_alphanumeric()) => {
-                None
-            }
+            b"am" | b"pm" if before.starts_with(b" ") && continues_name => None,
             word if word.eq_ignore_ascii_case(b"am") => Some(false),
             word if word.eq_ignore_ascii_case(b"pm") => Some(true),
             _ => None,

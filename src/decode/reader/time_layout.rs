@@ -19,8 +19,7 @@ const VOTING_LINES: usize = 64;
 const CURRENT_NANOS: u64 = 60_000_000_000;
 /// A time at this distance from the previous one continues the log, in the format of another writer.
 const CONTINUING_NANOS: RangeInclusive<i64> = -60_000_000_000..=3_600_000_000_000;
-/// Quoted dates are seldom this close to each other.
-const CLOCK_STEP_NANOS: RangeInclusive<i64> = 1..=240_000_000_000;
+const MINUTE_NANOS: i64 = 60_000_000_000;
 
 /// Where in a line a date is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,13 +138,10 @@ impl TimeLayout {
         std::mem::take(&mut self.held)
     }
 
-    /// Returns true if the held dates advance in small steps, as those of a logger that shares its file with another do.
+    /// Returns true if the held dates advance like those of a logger that shares its file. Quoted ones are round, or in no order.
     fn holds_a_clock(&self) -> bool {
-        let times = self.held.iter().filter_map(|line| line.entry.record.time.nanos());
-        times
-            .clone()
-            .zip(times.skip(1))
-            .any(|(earlier, later)| CLOCK_STEP_NANOS.contains(&later.saturating_sub(earlier)))
+        let times: Vec<_> = self.held.iter().filter_map(|line| line.entry.record.time.nanos()).collect();
+        times.is_sorted() && times.first() < times.last() && times.iter().any(|time| time % MINUTE_NANOS != 0)
     }
 
     /// A run of lines without a level counts once and weighs less, because it may be a banner or the rest of a message.

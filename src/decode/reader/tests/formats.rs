@@ -42,7 +42,8 @@ fn timestamps_of_less_common_programs_are_detected() {
         "2026-12-21 15:00:00-0500-INFO-x",
         "Dec 21 20:00:00 pm-host sshd[1]: x",
         "2026-12-21 20:00:00 am.worker INFO x",
-        "2026-12-21 08:00:00 PM-INFO-x",
+        "2026-12-21 08:00:00 pm-INFO-x",
+        "2026-12-21 08:00:00pm.started",
         "#1797883200",
         "#+1797883200",
         "[1797883200000] x",
@@ -130,13 +131,14 @@ fn a_date_in_a_sentence_is_a_time_only_if_the_lines_of_the_file_agree() {
         "INFO a\nINFO @ partition loaded\nERROR b\nERROR c",
         "INFO:root:@ backfill started",
         "INFO:root:@: loaded",
+        "INFO @ bar\nINFO 2026-12-21 20:01:00 bar\nINFO a\nINFO b\nINFO c\nINFO d\nINFO e",
         "INFO:root:@, loaded",
         "[info] @ backfill started\n[error] a\n[error] b\n[error] c",
     ] {
         assert!(times(log).iter().all(Option::is_none), "{log}");
     }
     assert_eq!(times("INFO @ a\nERROR: of a child\nINFO @ b"), [Some(0); 3]);
-    assert_eq!(times(&format!("INFO @ a\n{}INFO 2026-12-21 20:00:01 b", "INFO x\n".repeat(9)))[..10], [Some(0); 10]);
+    assert_eq!(times(&format!("INFO @ a\n{}INFO 2026-12-21 21:00:01 b", "INFO x\n".repeat(9)))[..10], [Some(0); 10]);
     assert_eq!(times("INFO:root:@:x"), [Some(0)]);
     assert_eq!(times("[app] [@] a\nb\nc\nd\n[app] [@] e"), [Some(0); 5]);
     assert_eq!(times(&format!("started on [@]\n{}{}", "x\n".repeat(25), "[7] [@] a\n".repeat(99))), [Some(0); 125]);
