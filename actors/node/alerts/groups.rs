@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use millpond_core::cluster::{ClusterCommand, ClusterState, Versioned};
 use millpond_core::id::ClusterVersion;
@@ -85,9 +86,10 @@ impl AlertsHandle {
         Ok(visibility.groups(&self.current_rules().await?.1))
     }
 
-    /// Stores a valid group, and returns warnings for its author.
+    /// Stores a valid group, and returns warnings for its author. A group that exists keeps its selector, because its receivers may not be
+    /// meant to see more.
     pub async fn put_group(&self, group: OwnedGroup, mode: PutMode) -> Result<Vec<String>, GroupError> {
-        let warnings = self.check_receivers(&group, mode)?;
+        let mut warnings = self.check_receivers(&group, mode)?;
         let (key, spec) = (group.key(), group.spec.clone());
         let kinds = self.compute(move || {
             let queries: Vec<_> = spec.rules.iter().map(RuleQuery::parse).collect();
@@ -95,6 +97,7 @@ impl AlertsHandle {
             (is_match.collect::<Vec<_>>(), queries.iter().flatten().any(RuleQuery::uses_unicode))
         });
         let (is_match, uses_unicode) = kinds.await?;
+        let is_narrower = AtomicBool::new(false);
         let decide = async |cluster: Arc<ClusterState>| {
             let table = self.table(cluster.catalogue()).await?;
             if cluster.version() < ClusterVersion::ALERTS {
@@ -110,10 +113,14 @@ impl AlertsHandle {
                 Some(_) if mode != PutMode::Replace => return Err(GroupError::Exists),
                 Some(_) | None => check_room(&table, &group)?,
             }
-            let new = self.prepare(&group, old.as_ref(), &is_match).await?;
+            let selector = old.as_ref().map_or(&group.selector, |old| &old.value.group.selector).clone();
+            is_narrower.store(!is_visible(&group.selector, &selector), Ordering::Relaxed);
+            let new = self.prepare(&OwnedGroup { selector, ..group.clone() }, old.as_ref(), &is_match).await?;
             Ok(Some(old.map_or_else(|| ClusterCommand::create_object(&key, &new), |old| old.replace(&new))))
         };
         update_catalogue(&self.context, self.current_rules().await?.0, decide).await?;
+        let kept = "the group keeps its selector, which is narrower than yours; to change that, delete the group first";
+        warnings.extend(is_narrower.into_inner().then(|| kept.to_owned()));
         Ok(warnings)
     }
 

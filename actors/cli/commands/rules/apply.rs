@@ -23,7 +23,7 @@ use crate::commands::{TenantScopedNodesArgs, pluralize};
 Nothing changes unless all files are valid. Then the groups are stored one by one, and --prune deletes last. If a request fails, the
 command stops and lists what it has not applied. It is safe to run again.
 
-A group that is created or updated reads only the records that your credential may read. An unchanged group keeps its author.
+A new group reads only the records that your credential may read. An updated group keeps its selector.
 
 Exit codes: 0 success, 1 an invalid file or a failure, 2 usage error."#)]
 pub(crate) struct ApplyArgs {

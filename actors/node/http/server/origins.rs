@@ -31,8 +31,8 @@ const SIMPLE_CONTENT_TYPES: [&str; 4] = ["", FORM, "multipart/form-data", "text/
 /// The default content type of `curl` and similar tools.
 const FORM: &str = "application/x-www-form-urlencoded";
 const JSON: &str = "application/json";
-/// The content types of rule groups. Like JSON, they need a preflight.
-const YAML: [&str; 3] = ["application/yaml", "application/x-yaml", "text/yaml"];
+/// The content types of rule groups and pipelines. Like JSON, they need a preflight.
+const FILES: [&str; 4] = ["application/yaml", "application/x-yaml", "text/yaml", "application/toml"];
 /// The response headers that a cross-origin page may read.
 const EXPOSED: HeaderValue = HeaderValue::from_static(
     "retry-after, x-millpond-shards, x-millpond-error, x-millpond-error-position, x-millpond-stored",
@@ -139,7 +139,7 @@ impl OriginPolicy<'_> {
             (RouteTrafficKind::Ingest, _) => {
                 (!one_of(&SIMPLE_CONTENT_TYPES), "the records' format, such as `application/json`")
             }
-            (RouteTrafficKind::Admin, _) if one_of(&YAML) => return Ok(()),
+            (RouteTrafficKind::Admin, _) if one_of(&FILES) => return Ok(()),
             (RouteTrafficKind::Admin, RequestSource::NonBrowser) => (one_of(&["", FORM, JSON]), "`application/json`"),
             (RouteTrafficKind::Admin, _) => (one_of(&[JSON]), "`application/json`"),
         };

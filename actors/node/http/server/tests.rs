@@ -172,3 +172,54 @@ async fn a_reload_adds_an_issuer_and_ends_requests_whose_permissions_change() {
     assert!(String::from_utf8_lossy(&text).contains("its permissions have changed"), "{text:?}");
     node.stop("the test is over").await;
 }
+
+#[tokio::test]
+async fn every_route_accepts_the_content_types_that_the_openapi_file_gives_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = boot(config_in(&dir), BuildVersions::default()).await.unwrap();
+    let spec: serde_json::Value = serde_json::from_str(include_str!("../../../../docs/openapi.json")).unwrap();
+    let mut refused = Vec::new();
+    for (path, item) in spec["paths"].as_object().unwrap() {
+        for (method, operation) in item.as_object().unwrap() {
+            let body = &operation["requestBody"];
+            let body = body["$ref"].as_str().map_or(body, |target| spec.pointer(&target[1..]).unwrap());
+            for kind in body["content"].as_object().into_iter().flat_map(serde_json::Map::keys) {
+                let request = Request::builder().method(&*method.to_uppercase()).uri(path.replace(['{', '}'], ""));
+                let request = request.header("content-type", kind).body(Body::from("?")).unwrap();
+                let status = node.http().serve(request, &ConnectionInfo::default()).await.status();
+                refused.extend((status == 415).then(|| format!("{method} {path} {kind}")));
+            }
+        }
+    }
+    assert!(refused.is_empty(), "{refused:#?}");
+    node.stop("the test is over").await;
+}
+
+#[tokio::test]
+async fn a_rule_group_keeps_its_selector_when_a_caller_without_one_edits_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = config_in(&dir);
+    config.node.authentication = true;
+    config.cluster.certificates = ["name = 'shop'\nselect = '{team=\"shop\"}'", "name = 'ops'"]
+        .map(|start| toml::from_str(&format!("{start}\nroles = ['rules']\ntenants = ['acme']")).unwrap())
+        .into();
+    let node = boot(config, BuildVersions::default()).await.unwrap();
+    let send = async |name: &str, request: Request| {
+        let response =
+            node.http().serve(request, &ConnectionInfo { address: None, names: vec![name.to_owned()] }).await;
+        (
+            response.status(),
+            String::from_utf8(to_bytes(response.into_body(), usize::MAX).await.unwrap().into()).unwrap(),
+        )
+    };
+    let put = |interval: &str| {
+        let group = format!("{{name: g, interval: {interval}, rules: [{{alert: A, expr: 'vector(1)'}}]}}");
+        Request::post("/loki/api/v1/rules/n").body(Body::from(group)).unwrap()
+    };
+    let stored = async { while send("shop", put("2m")).await.0 != 202 {} };
+    timeout(Duration::from_secs(60), stored).await.unwrap();
+    assert!(send("ops", put("3m")).await.1.contains("keeps its selector"));
+    let (_, group) = send("shop", Request::get("/loki/api/v1/rules/n/g").body(Body::empty()).unwrap()).await;
+    assert!(group.contains("interval: 3m"), "{group}");
+    node.stop("the test is over").await;
+}
