@@ -455,7 +455,7 @@ impl<'a> TimestampParser<'a> {
         if let Some((year, 4)) = self.number(4) {
             self.skip(b',');
             self.eat(b' ')?;
-            return self.clock(TimestampParts { year: Some(year), ..date });
+            return self.clock(TimestampParts { year: Some(year), ..date }).map(|read| self.with_local_half(read));
         }
         self.0 = before;
         let read = self.clock(date)?;
@@ -470,6 +470,19 @@ impl<'a> TimestampParser<'a> {
                 Some(read)
             }
         }
+    }
+
+    /// Applies AM or PM as Java's default format has it in Swedish, Turkish and Portuguese. In other layouts, those are ordinary words.
+    fn with_local_half(&mut self, read: TimestampParts) -> TimestampParts {
+        const HALVES: [[&str; 3]; 2] = [[" FM", " ÖÖ", " DA MANHÃ"], [" EM", " ÖS", " DA TARDE"]];
+        let after = |word: &&str| self.0.strip_prefix(word.as_bytes()).filter(|rest| rest.starts_with(b" "));
+        let found = (0..).zip(HALVES).find_map(|(half, words)| Some((half, words.iter().find_map(after)?)));
+        let Some((half, rest)) = found.filter(|_| !read.is_twelve_hour && (1..=12).contains(&(read.seconds / 3_600)))
+        else {
+            return read;
+        };
+        self.0 = rest;
+        TimestampParts { seconds: read.seconds % (DAY / 2) + half * DAY / 2, is_twelve_hour: true, ..read }
     }
 
     /// Parses the time of day and the time zone.

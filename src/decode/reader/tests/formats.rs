@@ -44,6 +44,8 @@ fn timestamps_of_less_common_programs_are_detected() {
         "2026-12-21 20:00:00 am.worker INFO x",
         "2026-12-21 08:00:00 pm-INFO-x",
         "2026-12-21 08:00:00pm.started",
+        "dec. 21, 2026 8:00:00 EM shop",
+        "dez. 21, 2026 8:00:00 DA TARDE shop",
         "#1797883200",
         "#+1797883200",
         "[1797883200000] x",
