@@ -824,6 +824,7 @@ fn only_a_value_that_cannot_recur_by_chance_is_replaced_without_its_key() {
     ] {
         assert_eq!(redacted(&redact, line), expected);
     }
+    assert_eq!(only_line(&run(ALL, &["retry 5 of 7"], &[("passwords", "5")])), Some("retry 5 of 7"));
     for stages in [ALL.to_owned(), format!("{{kind='logql', query='| drop password'}}, {ALL}")] {
         let shown = shown(&run_split(&stages, "ok", &[("args", "login hunter22"), ("password", "hunter22")])).concat();
         assert!(shown.contains(" args=login [REDACTED]"), "{shown}");
@@ -987,6 +988,21 @@ fn a_secret_is_found_in_a_cell_of_csv_a_list_of_arguments_and_typographic_quotes
     assert_eq!(redacted(&redact, "password=“a”b x"), "password=# x");
     let row = run(ALL, &[r#"bob,"hun""ter""#], &[("password", r#"hun"ter"#)]);
     assert_eq!(only_line(&row), Some(r#"bob,"[REDACTED]""#));
+}
+
+#[test]
+fn escaped_text_outside_ascii_hides_no_secret() {
+    let redact = pipeline("{kind='redact', builtin=['card', 'email'], fields=['密码']}");
+    for (template, secret) in [
+        (r#"{"a":"\u5361\u53f7~","b":"\ud638~"} ?q=%E5%8F%B7~&gbk=%BA%C5~"#, "4111111111111111"),
+        (r#"{"a":"\u7ed9~\u4e86"}"#, r"m\u00fcller@\u043f\u0440.\u0440\u0444"),
+        (r#"{"a":"\\u7ed9~"}"#, r"m\\u00fcller@example.de"),
+        (r#"{"a":"<~>"}"#, r"\\u5f20@example.de"),
+        ("?q=%E7%BB%99~&a=1", "ivan%40%D0%BF%D1%80.%D1%80%D1%84"),
+        (r"{\x22\xE5\xAF\x86\xE7\xA0\x81\x22: \x22~\x22, \x22\x5Cu5bc6\x5Cu7801\x22: \x22~\x22}", "hunter2"),
+    ] {
+        assert_eq!(redacted(&redact, &template.replace('~', secret)), template.replace('~', "#"));
+    }
 }
 
 #[test]

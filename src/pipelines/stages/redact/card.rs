@@ -5,7 +5,7 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use super::escapes::first_character;
+use super::escapes::{find_in_translation, first_character};
 
 pub(super) const DIGITS: RangeInclusive<usize> = 13..=19;
 /// The length of the first group of a number that is written in groups.
@@ -36,20 +36,14 @@ fn find_any_width(text: &[u8], spans: &mut Vec<Range<usize>>) {
     if !text.windows(3).any(|start| matches!(start, [0xef, 0xbc, 0x90..=0x99] | [b'\\', b'u', b'f' | b'F'])) {
         return find_ascii(text, spans);
     }
-    let (mut narrow, mut starts, mut at) = (Vec::new(), vec![0], 0);
-    while at < text.len() {
-        let (byte, length) = match first_character(&text[at..]) {
-            Some((wide @ ('－' | '０'..='９'), length)) => (b'-' + (wide as u32 - '－' as u32) as u8, length),
-            Some(('\u{3000}', length)) => (b' ', length),
-            _ => (text[at], 1),
-        };
-        at += length;
-        narrow.push(byte);
-        starts.push(at);
-    }
-    let known = spans.len();
-    find_ascii(&narrow, spans);
-    spans[known..].iter_mut().for_each(|span| *span = starts[span.start]..starts[span.end]);
+    let narrow = |rest: &[u8]| match first_character(rest)? {
+        (wide @ ('－' | '０'..='９'), length) => {
+            Some((char::from(b'-' + (wide as u32 - '－' as u32) as u8), length))
+        }
+        ('\u{3000}', length) => Some((' ', length)),
+        _ => None,
+    };
+    find_in_translation(text, spans, narrow, find_ascii);
 }
 
 #[inline]
@@ -96,10 +90,15 @@ fn end_of_digits(text: &[u8], from: usize) -> usize {
     from + text[from..].iter().take_while(|byte| byte.is_ascii_digit()).count()
 }
 
+/// Returns how many of the next digits complete an escape that `before` ends within.
 fn escaped_digits(before: &[u8], digits: usize) -> usize {
-    let escape =
-        if before.ends_with(b"%") || before.ends_with(b"\\x") { 2 } else { 4 * usize::from(before.ends_with(b"\\u")) };
-    escape.min(digits)
+    let written = before.iter().rev().take(3).take_while(|byte| byte.is_ascii_hexdigit()).count();
+    let width: usize = match before[..before.len() - written] {
+        [.., b'%'] | [.., b'\\', b'x'] => 2,
+        [.., b'\\', b'u'] => 4,
+        _ => 0,
+    };
+    width.saturating_sub(written).min(digits)
 }
 
 fn starts_a_number(before: &[u8]) -> bool {

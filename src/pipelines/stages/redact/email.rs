@@ -1,10 +1,10 @@
-//! Finds e-mail addresses, also with the `@` encoded as in a URL or in JSON.
+//! Finds e-mail addresses, also if they are escaped as in a URL or in JSON.
 
 use std::ops::Range;
 
 use millpond_base::words::{is_inside_word, is_word_byte};
 
-use super::escapes::{first_character, last_character};
+use super::escapes::{escaped_character, find_in_translation, first_character, last_character};
 
 /// The first bytes of the spellings of `@`.
 pub(super) const SIGN_INITIALS: [u8; 3] = *b"@%\\";
@@ -19,12 +19,29 @@ const PERSON_CHARACTERS_MAX: usize = 4;
 const SUFFIX_DIGITS_MAX: usize = 4;
 
 pub(super) fn find(text: &[u8], spans: &mut Vec<Range<usize>>) {
+    if signs(text).next().is_none() {
+        return;
+    }
+    if memchr::memchr2_iter(b'%', b'\\', text).any(|at| escaped_character(&text[at..]).is_some()) {
+        find_in_translation(text, spans, escaped_character, find_unescaped);
+    } else {
+        find_unescaped(text, spans);
+    }
+}
+
+/// Returns the place of each `@`, in any spelling.
+fn signs(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
     let [plain, in_url, in_json] = SIGN_INITIALS;
-    for at in memchr::memchr3_iter(plain, in_url, in_json, text) {
-        let Some(sign) = [&b"@"[..], b"%40", b"\\u0040"].into_iter().find(|sign| text[at..].starts_with(sign)) else {
-            continue;
-        };
-        let domain = at + sign.len();
+    memchr::memchr3_iter(plain, in_url, in_json, text).filter_map(|at| {
+        [&b"@"[..], b"%40", b"\\u0040"]
+            .into_iter()
+            .find(|sign| text[at..].starts_with(sign))
+            .map(|sign| at..at + sign.len())
+    })
+}
+
+fn find_unescaped(text: &[u8], spans: &mut Vec<Range<usize>>) {
+    for Range { start: at, end: domain } in signs(text) {
         let Some(end) = domain_length(&text[domain..]).map(|length| domain + length) else { continue };
         let start = start_of_name(text, at);
         // In `taro山田@example.com`, the name changes its script.

@@ -1,4 +1,6 @@
-//! Reads single characters that are in UTF-8 or escaped as in JSON.
+//! Reads single characters that are in UTF-8 or escaped.
+
+use std::ops::Range;
 
 const ESCAPE_BYTES: usize = br"\u0000".len();
 
@@ -18,4 +20,50 @@ pub(super) fn last_character(text: &[u8]) -> Option<(char, usize)> {
         let is_literal = length == ESCAPE_BYTES && text[..at].ends_with(b"\\");
         (at + length == text.len() && !is_literal).then_some((character, at))
     })
+}
+
+/// Returns the character outside ASCII whose escape starts the text, as in JSON, a URL or nginx's log, and the length of that escape.
+pub(super) fn escaped_character(text: &[u8]) -> Option<(char, usize)> {
+    let mark: &[u8] = match text {
+        [b'\\', b'u', ..] => return first_character(text).filter(|(character, _)| !character.is_ascii()),
+        // JSON within a JSON string.
+        [b'\\', b'\\', b'u', ..] => {
+            return escaped_character(&text[1..]).map(|(character, length)| (character, length + 1));
+        }
+        [b'\\', b'x', ..] => br"\x",
+        [b'%', ..] => b"%",
+        _ => return None,
+    };
+    let byte = |escape: &[u8]| u8::from_str_radix(std::str::from_utf8(escape.strip_prefix(mark)?).ok()?, 16).ok();
+    let bytes: Vec<u8> = text.chunks_exact(mark.len() + 2).take(4).map_while(byte).collect();
+    let character = bytes.utf8_chunks().next()?.valid().chars().next().filter(|character| !character.is_ascii())?;
+    Some((character, character.len_utf8() * (mark.len() + 2)))
+}
+
+/// Searches a copy of the text that has the characters of `translate` in place of their spellings, and adds the spans in the original.
+pub(super) fn find_in_translation(
+    text: &[u8],
+    spans: &mut Vec<Range<usize>>,
+    translate: impl Fn(&[u8]) -> Option<(char, usize)>,
+    find: fn(&[u8], &mut Vec<Range<usize>>),
+) {
+    let (mut copy, mut starts, mut at) = (Vec::new(), Vec::new(), 0);
+    while at < text.len() {
+        let translated = translate(&text[at..]);
+        match translated {
+            Some((character, _)) => copy.extend(character.encode_utf8(&mut [0; 4]).bytes()),
+            None => copy.push(text[at]),
+        }
+        starts.resize(copy.len(), at);
+        at += translated.map_or(1, |(_, length)| length);
+    }
+    starts.push(at);
+    let known = spans.len();
+    find(&copy, spans);
+    for span in &mut spans[known..] {
+        // A part of a run of backslashes would escape what replaces the span.
+        let (start, is_backslash) = (starts[span.start], |byte: &&u8| **byte == b'\\');
+        let run = text[..=start].iter().rev().take_while(is_backslash).count();
+        *span = start - run.saturating_sub(1)..starts[span.end];
+    }
 }

@@ -56,7 +56,7 @@ pub(super) const FILLER_BYTES_MAX: usize = 64;
 
 pub(super) struct SecretKeys {
     plain: Regex,
-    /// Also finds the keys with the escapes of JSON and URLs. `None` if they are all ASCII.
+    /// Also finds the keys with escapes. `None` if they are all ASCII.
     escaped: Option<Regex>,
     /// The label names of the keys outside ASCII, such as `gr__e`. One without letters, such as `__`, could be any field.
     label_names: Vec<String>,
@@ -92,7 +92,7 @@ pub(super) fn skip(text: &[u8], mut at: usize, tokens: &[&[u8]]) -> usize {
     at
 }
 
-/// Returns a regular expression for a word whose characters outside ASCII may be escaped as in JSON or a URL.
+/// Returns a regular expression for a word whose characters outside ASCII may be escaped as in JSON, a URL or nginx's log.
 fn spellings(word: &str) -> String {
     let spelling = |character: char| {
         let plain = regex_syntax::escape(character.encode_utf8(&mut [0; 4]));
@@ -100,9 +100,10 @@ fn spellings(word: &str) -> String {
         let cases: BTreeSet<_> = cases.filter(|case| !case.is_ascii()).collect();
         let escape = |case: char| -> String {
             let in_json: String =
-                case.encode_utf16(&mut [0; 2]).iter().map(|unit| format!(r"\\{{1,2}}u{unit:04x}")).collect();
-            let in_url: String = case.encode_utf8(&mut [0; 4]).bytes().map(|byte| format!("%{byte:02x}")).collect();
-            format!("{in_json}|{in_url}")
+                case.encode_utf16(&mut [0; 2]).iter().map(|unit| format!(r"(?:\\{{1,2}}|\\x5c)u{unit:04x}")).collect();
+            let by_byte: String =
+                case.encode_utf8(&mut [0; 4]).bytes().map(|byte| format!(r"(?:%|\\{{1,2}}x){byte:02x}")).collect();
+            format!("{in_json}|{by_byte}")
         };
         let escaped: String = cases.into_iter().map(|case| format!("|{}", escape(case))).collect();
         format!("(?:{plain}{escaped})")

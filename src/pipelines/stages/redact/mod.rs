@@ -286,7 +286,11 @@ impl RedactStage {
                 continue;
             }
             if is_secret && !value.is_empty() && !is_keyword(value) && !known.contains(value) {
-                spans.extend(repetitions(line, value));
+                // A small number under a name such as `prompt_tokens` recurs in sentences by chance.
+                let is_count = value.len() < SEARCHED_SECRET_BYTES_MIN
+                    && value.iter().all(u8::is_ascii_digit)
+                    && (name.ends_with(b"s") || !keys.ends(name));
+                spans.extend(repetitions(line, value).filter(|span| !is_count || !line[..span.start].ends_with(b" ")));
             }
             if is_secret && value.contains(&b'"') {
                 let cell = value.split(|byte| *byte == b'"').collect::<Vec<_>>().join(DOUBLED_QUOTE);
