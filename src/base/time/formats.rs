@@ -400,7 +400,7 @@ impl<'a> TimestampParser<'a> {
             (_, 2) if separator == b'/' => 0,
             _ => return None,
         };
-        self.skip(b',');
+        let is_of_javascript = self.eat(b',').is_some();
         self.eat(b' ')?;
         self.0 = self.0.strip_prefix(b"- ").unwrap_or(self.0);
         // In a date such as `01.02.2026` the day comes first, unless the second number is too large for a month.
@@ -412,6 +412,7 @@ impl<'a> TimestampParser<'a> {
             is_unordered,
             ..TimestampParts::default()
         })
+        .map(|read| if is_of_javascript { self.with_local_half(read) } else { read })
     }
 
     /// Parses a timestamp that starts with the name of a weekday, a month or, as in Monit, a zone.
@@ -472,17 +473,23 @@ impl<'a> TimestampParser<'a> {
         }
     }
 
-    /// Applies AM or PM as Java's default format has it in Swedish, Turkish and Portuguese. In other layouts, those are ordinary words.
+    /// Applies AM or PM in a language for which Java or JavaScript writes it. In other layouts, those are ordinary words.
     fn with_local_half(&mut self, read: TimestampParts) -> TimestampParts {
-        const HALVES: [[&str; 3]; 2] = [[" FM", " ÖÖ", " DA MANHÃ"], [" EM", " ÖS", " DA TARDE"]];
-        let after = |word: &&str| self.0.strip_prefix(word.as_bytes()).filter(|rest| rest.starts_with(b" "));
+        // Swedish, Turkish, Portuguese, Greek, Malay and Albanian.
+        const HALVES: [[&str; 6]; 2] = [
+            [" FM", " ÖÖ", " DA MANHÃ", " π.μ.", " PG", " p.d."],
+            [" EM", " ÖS", " DA TARDE", " μ.μ.", " PTG", " m.d."],
+        ];
+        let after = |word: &&str| {
+            self.0.strip_prefix(word.as_bytes()).filter(|rest| !rest.first().is_some_and(u8::is_ascii_alphanumeric))
+        };
         let found = (0..).zip(HALVES).find_map(|(half, words)| Some((half, words.iter().find_map(after)?)));
         let Some((half, rest)) = found.filter(|_| !read.is_twelve_hour && (1..=12).contains(&(read.seconds / 3_600)))
         else {
             return read;
         };
         self.0 = rest;
-        TimestampParts { seconds: read.seconds % (DAY / 2) + half * DAY / 2, is_twelve_hour: true, ..read }
+        TimestampParts { seconds: read.seconds % (DAY / 2) + half * DAY / 2, ..read }
     }
 
     /// Parses the time of day and the time zone.

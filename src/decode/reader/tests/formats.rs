@@ -46,6 +46,7 @@ fn timestamps_of_less_common_programs_are_detected() {
         "2026-12-21 08:00:00pm.started",
         "dec. 21, 2026 8:00:00 EM shop",
         "dez. 21, 2026 8:00:00 DA TARDE shop",
+        "21.12.2026, 8:00:00 m.d. x",
         "#1797883200",
         "#+1797883200",
         "[1797883200000] x",
