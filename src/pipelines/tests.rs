@@ -304,7 +304,7 @@ fn redaction_finds_keys_in_every_spelling_and_keeps_the_text_around_a_secret() {
     for (line, expected) in [
         ("发送失败，收件人：zhang@example.com，订单88123", "发送失败，收件人：#，订单88123"),
         ("已向123@qq.com发送，张三@例子.中国。ann@example.jp様", "已向#发送，#。#様"),
-        (r#"改密码：{"password": "x"} password=a，b"#, r##"改密码：#": "#"} password=#"##),
+        (r#"改密码：{"password": "x"} password=a，b"#, "改密码：# password=#"),
         ("<NewPassword password='x'> </NewPassword> 密码=a，b", "<NewPassword password='#'> </NewPassword> 密码=#"),
         ("«иван1@почта.рф»", "«#»"),
         (r"\u5361\uff14111111111111111\u3002", r"\u5361#\u3002"),
@@ -948,6 +948,24 @@ fn a_secret_in_a_list_or_in_the_debug_output_of_a_program_is_replaced_whole() {
         ("{'password': b'a b'}", "{'password': b'#'}"),
         (r#"password: Some("a b") x"#, r##"password: Some("#") x"##),
         ("password=[a, b] x", "password=# x"),
+        ("{ password: { a: 'b}' }, x: 1 } password={'a': 'b', 'c': 'd'} x", "{ password: #, x: 1 } password=# x"),
+        (
+            "password: T { a: 1 } password=T(a='b)', c=2) password: Some([1, 2]) x",
+            "password: # password=# password: # x",
+        ),
+        (r#"{"m":"password={a: 1","x":1}"#, r#"{"m":"password=#","x":1}"#),
+        ("password={a x=1 password: Wrong (code=5)", "password=# x=1 password: # (code=5)"),
+        ("[\n  '--password',\n  'a'\n]", "[\n  '--password',\n  '#'\n]"),
+        (
+            r#"b'{"password": "a\\"b"}' \x22password\x22:\x22a\x5C\x22b\x22"#,
+            r##"b'{"password": "#"}' \x22password\x22:\x22#\x22"##,
+        ),
+        (r#"form-data; name="password"\r\n\r\na b\r\n--x"#, r#"form-data; name="password"\r\n\r\n#\r\n--x"#),
+        (
+            r"form-data; name=\x22password\x22\x0D\x0A\x0D\x0Aa\x0D\x0A",
+            r"form-data; name=\x22password\x22\x0D\x0A\x0D\x0A#\x0D\x0A",
+        ),
+        ("?next=bob%2540example.com&x", "?next=#&x"),
         ("password=[a x=1", "password=# x=1"),
         (r#"{"m":"password=b"}"#, r#"{"m":"password=#"}"#),
     ] {

@@ -33,7 +33,7 @@ pub(super) fn find(text: &[u8], spans: &mut Vec<Range<usize>>) {
 fn signs(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
     let [plain, in_url, in_json] = SIGN_INITIALS;
     memchr::memchr3_iter(plain, in_url, in_json, text).filter_map(|at| {
-        [&b"@"[..], b"%40", b"\\u0040"]
+        [&b"@"[..], b"%40", b"%2540", b"\\u0040"]
             .into_iter()
             .find(|sign| text[at..].starts_with(sign))
             .map(|sign| at..at + sign.len())

@@ -8,6 +8,7 @@ mod email;
 mod escapes;
 mod keys;
 mod patterns;
+mod values;
 mod xml;
 
 use std::collections::BTreeSet;
@@ -23,8 +24,9 @@ use millpond_base::limits::{
 use millpond_base::record::SharedText;
 use serde::Deserialize;
 
-use self::keys::{DOUBLED_QUOTE, SecretKeys};
+use self::keys::SecretKeys;
 use self::patterns::{SecretPattern, is_key_material};
+use self::values::DOUBLED_QUOTE;
 use super::{Stage, StageContext, Verdict};
 use crate::record::{PipelineRecord, is_named};
 

@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use memchr::memmem;
 
-use super::keys::{FILLER_BYTES_MAX, QUOTES, end_of_quoted, is_in_name, prefix_length, run_length, skip};
+use super::keys::{FILLER_BYTES_MAX, QUOTES, is_in_name, prefix_length, run_length, skip};
+use super::values::end_of_quoted;
 
 /// The spellings of `<`. All tags of an element share one, and any other is part of its text.
 const OPENINGS: [&[u8]; 9] =

@@ -1,0 +1,266 @@
+//! Finds the value that follows a secret key. Where its end is unclear, it takes more rather than less.
+
+use std::ops::Range;
+
+use memchr::memmem;
+
+use super::escapes::first_character;
+use super::keys::{FILLER_BYTES_MAX, QUOTES, is_in_name, prefix_length, run_length, skip};
+
+const SEPARATORS: [&[u8]; 8] = [b"=>", b"=", b":", b"%3D", b"%3A", "：".as_bytes(), "＝".as_bytes(), br"\uff1a"];
+/// What Python and Rust print before the quote of a value.
+const WRAPPERS: [&[u8]; 4] = [b"Some(", b"String(", b"b", b"u"];
+/// The opening and closing marks of quotes that have no escapes, of Python's tuples and of Node's buffers.
+const PAIRED_QUOTES: [(&str, &str); 7] =
+    [("`", "`"), ("('", "')"), ("<Buffer ", ">"), ("“", "”"), ("‘", "’"), ("「", "」"), ("【", "】")];
+/// Chinese for "is", as in `密码为：`.
+const COPULAS: [&[u8]; 2] = ["为".as_bytes(), "是".as_bytes()];
+/// A shorter word after a copula is part of the sentence, as in `密码为8位`.
+const SAID_BYTES_MIN: usize = 4;
+/// A quote inside a cell of CSV.
+pub(super) const DOUBLED_QUOTE: &[u8] = b"\"\"";
+/// The end of a line of HTTP: plain, in a string, and as nginx logs it.
+const LINE_ENDS: [&[u8]; 3] = [b"\r\n", br"\r\n", br"\x0D\x0A"];
+/// These end a value in text without spaces.
+const CLAUSE_ENDS: [&str; 3] = ["，", "；", "。"];
+/// The longest list after a key without quotes, and the longest value in paired quotes.
+const LIST_BYTES_MAX: usize = 256;
+
+/// How a value without quotes ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BareValue {
+    /// At a space, or before the next `&key=`.
+    Word,
+    /// Like `Word`, or at the end of a clause in a script without spaces.
+    Clause,
+    /// Like `Word`, or where the sentence goes on in another script.
+    Ascii,
+    /// At the end of the line, as in a header.
+    Line,
+    /// A JSON number or constant.
+    Json,
+    /// At the next `%26`, inside an encoded URL.
+    Encoded,
+}
+
+/// Letters outside ASCII continue a name only up to a quote or `=`. Before a colon they may be a sentence, as in `密码错误：`.
+fn end_of_name(text: &[u8], key_end: usize) -> usize {
+    // This quote opens a value.
+    if prefix_length(&text[key_end..], &COPULAS)
+        .is_some_and(|length| matches!(text[key_end + length..], [b'"' | b'\'', next, ..] if next != b':'))
+    {
+        return key_end;
+    }
+    let next = |at: &usize| {
+        let (character, length) = first_character(&text[*at..])?;
+        (character.is_alphanumeric() || is_in_name(&text[*at])).then_some(at + length)
+    };
+    let end = std::iter::successors(Some(key_end), next).take(FILLER_BYTES_MAX).last();
+    end.filter(|end| text.get(*end) == Some(&b'=') || prefix_length(&text[*end..], &QUOTES).is_some())
+        .unwrap_or_else(|| key_end + run_length(&text[key_end..], is_in_name))
+}
+
+pub(super) fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
+    let name_start =
+        key.start - text[..key.start].iter().rev().take(FILLER_BYTES_MAX).take_while(|byte| is_in_name(byte)).count();
+    let name_end = end_of_name(text, key.end);
+    let (before, name) = (text[..name_start].last(), text[name_start..name_end].to_ascii_lowercase());
+    let closed = skip(text, skip(text, name_end, &QUOTES), &[b"]", b"%5D"]);
+    let said = skip(text, closed, &COPULAS);
+    let spaced = skip(text, said, &[b" "]);
+    let is_option =
+        name.starts_with(b"--") || name.starts_with(b"-") && before.is_some_and(|byte| b" \"'[".contains(byte));
+    if text.get(closed) == Some(&b',') {
+        let starts_pair = [&b"('"[..], b"(b'", b"(\""].iter().any(|start| text[..name_start].ends_with(start));
+        let ends_pair = |value: &Range<usize>| starts_pair && text.get(value.end + 1) == Some(&b')');
+        return (is_option || starts_pair)
+            .then(|| next_element(text, closed + 1))?
+            .filter(|value| is_option || ends_pair(value));
+    }
+    if let Some(value) = in_form_part(text, name_start, closed) {
+        return Some(value);
+    }
+    // Without a separator, only ASCII stands out from the sentence, as in `密码是123456` and `密码【123456】`.
+    let quoted =
+        in_paired_quotes(text, spaced).filter(|value| !text[spaced].is_ascii() && text[value.clone()].is_ascii());
+    if quoted.is_some() {
+        return quoted;
+    }
+    let word = &text[spaced..spaced + run_length(&text[spaced..], u8::is_ascii_graphic)];
+    let is_said = said > closed && word.len() >= SAID_BYTES_MIN;
+    // Some loggers put one dash before a message, as in `Auth -token refresh failed`.
+    let is_argument = name.starts_with(b"--") || !word.iter().all(u8::is_ascii_alphabetic);
+    let is_flag = is_option && is_argument && spaced > closed && !word.starts_with(b"-");
+    let separator =
+        &text[spaced..spaced + prefix_length(&text[spaced..], &SEPARATORS).or((is_flag || is_said).then_some(0))?];
+    let is_quoted = prefix_length(&text[name_end..], &QUOTES).is_some();
+    // A path or a source location, as in `/reset-password: 200` and `secret.go:42`.
+    if separator == b":"
+        && !is_quoted
+        && (before == Some(&b'/') || name.contains(&b'.') && text.get(spaced + 1)?.is_ascii_digit())
+    {
+        return None;
+    }
+    // In `password= next=1` the value is empty.
+    let spaces: &[&[u8]] = if separator == b"=" && spaced == closed { &[] } else { &[b" ", b"\t"] };
+    let start = skip(text, spaced + separator.len(), spaces);
+    let start = after_wrapper(text, start);
+    if let Some(value) = in_paired_quotes(text, start).or_else(|| in_doubled_quotes(text, name_end, start)) {
+        return Some(value);
+    }
+    if let Some(length) = prefix_length(&text[start..], &QUOTES) {
+        // The quote may instead close a JSON string that ends with the key.
+        let closes = !is_quoted && length == 1 && matches!(text[start + 1..], [] | [b'}'] | [b',', b'"', ..]);
+        return (!closes).then(|| start + length..end_of_quoted(text, start + length, &text[start..start + length]));
+    }
+    if is_quoted && matches!(text.get(start), Some(b'[' | b'{')) {
+        return Some(start..end_of_brackets(text, start, false));
+    }
+    if let Some(opening) = opening_of_object(text, start) {
+        return Some(start..end_of_brackets(text, opening, text.starts_with(b"{\"")));
+    }
+    let kind = match separator {
+        [b'%', ..] => BareValue::Encoded,
+        b":" if is_quoted => BareValue::Json,
+        _ if name.ends_with(b"authorization") || name.ends_with(b"cookie") => BareValue::Line,
+        [] if is_said => BareValue::Ascii,
+        _ if !separator.is_ascii() => BareValue::Clause,
+        _ => BareValue::Word,
+    };
+    // An unclosed bracket must not be searched to the end of the line for each key.
+    let near = &text[..text.len().min(start + LIST_BYTES_MAX)];
+    let list = (text.get(start) == Some(&b'['))
+        .then(|| end_of_brackets(near, start, false))
+        .filter(|end| text[end - 1] == b']');
+    Some(start..end_of_bare(text, start, kind).max(list.unwrap_or(0)))
+}
+
+/// Returns the body of a part of a multipart form, given the place of its name.
+fn in_form_part(text: &[u8], name_start: usize, closed: usize) -> Option<Range<usize>> {
+    let header = &text[name_start.saturating_sub(FILLER_BYTES_MAX)..name_start];
+    let after_line = |at: usize| Some(at + prefix_length(&text[at..], &LINE_ENDS)?);
+    let start = after_line(after_line(closed)?).filter(|_| memmem::find(header, b"form-data;").is_some())?;
+    Some(start..end_of_bare(text, start, BareValue::Line))
+}
+
+/// Returns the first bracket of a value that a program has printed with members: `{a: 1}`, `Token { a: 1 }`, `Token(a=1)` or `Some([1])`.
+fn opening_of_object(text: &[u8], start: usize) -> Option<usize> {
+    let named = start
+        + text
+            .get(start)
+            .filter(|first| first.is_ascii_uppercase())
+            .map_or(0, |_| run_length(&text[start..], is_in_name));
+    let opening = match text[named..] {
+        [b'(', b'[' | b'{', ..] if named > start => return Some(named),
+        [b'(', ..] if named > start => named,
+        [b'{', ..] => named,
+        [b' ', b'{', ..] if named > start => named + 1,
+        _ => return None,
+    };
+    let member = skip(text, skip(text, opening + 1, &[b" ", b"\r", b"\n"]), &QUOTES);
+    let end = member + run_length(&text[member..], |byte| is_in_name(byte) || !byte.is_ascii());
+    (end > member && matches!(text.get(skip(text, end, &QUOTES)), Some(b':' | b'='))).then_some(opening)
+}
+
+fn after_wrapper(text: &[u8], start: usize) -> usize {
+    let is_wrapper = |length: &usize| {
+        prefix_length(&text[start + length..], &QUOTES).is_some() && (*length > 1 || text[start + 1] == b'\'')
+    };
+    start + prefix_length(&text[start..], &WRAPPERS).filter(is_wrapper).unwrap_or(0)
+}
+
+/// Unless the key has them too, two quotes are an empty value if no others close them or a separator follows.
+fn in_doubled_quotes(text: &[u8], name_end: usize, at: usize) -> Option<Range<usize>> {
+    let (rest, start) = (text[at..].strip_prefix(DOUBLED_QUOTE)?, at + DOUBLED_QUOTE.len());
+    let is_closed = || memchr::memchr2(b'"', b'\n', rest).is_some_and(|end| rest[end..].starts_with(DOUBLED_QUOTE));
+    (text[name_end..].starts_with(DOUBLED_QUOTE) || is_closed() && !b" \t,;&/>)]}|\\\"'".contains(&rest[0]))
+        .then(|| start..end_of_quoted(text, start, DOUBLED_QUOTE))
+}
+
+/// Returns the element after a comma in a list, unless it is the next flag or the key of an object.
+fn next_element(text: &[u8], at: usize) -> Option<Range<usize>> {
+    let quote = after_wrapper(text, skip(text, at, &[b" ", b"\t", b"\r", b"\n"]));
+    let length = prefix_length(&text[quote..], &[DOUBLED_QUOTE]).or_else(|| prefix_length(&text[quote..], &QUOTES));
+    let start = Some(quote + length.unwrap_or(0)).filter(|start| !text[*start..].starts_with(b"--"))?;
+    if start == quote {
+        // Java prints a list without quotes.
+        let is_end = |at: &usize| matches!(text[*at..], [b',', b' ', ..] | [b']' | b' ' | b'"', ..]);
+        let end = (start..text.len().min(start + LIST_BYTES_MAX)).find(is_end)?;
+        return b",]".contains(&text[end]).then_some(start..end);
+    }
+    let end = end_of_quoted(text, start, &text[quote..start]);
+    (end < text.len() && text.get(end + start - quote) != Some(&b':')).then_some(start..end)
+}
+
+fn in_paired_quotes(text: &[u8], at: usize) -> Option<Range<usize>> {
+    let (open, close) = PAIRED_QUOTES.iter().find(|(open, _)| text[at..].starts_with(open.as_bytes()))?;
+    let start = at + open.len();
+    let length = memmem::find(&text[start..text.len().min(start + LIST_BYTES_MAX)], close.as_bytes())?;
+    // The marks may be characters of a value without quotes.
+    let end = start + length + close.len();
+    let is_end =
+        |next: &u8| if open.is_ascii() { b" ,;})]\r\n\\\"".contains(next) } else { !next.is_ascii_alphanumeric() };
+    text.get(end).is_none_or(is_end).then_some(start..start + length)
+}
+
+pub(super) fn end_of_quoted(text: &[u8], mut at: usize, quote: &[u8]) -> usize {
+    while at < text.len() && !text[at..].starts_with(quote) {
+        // Inside a JSON string, the value's own escapes are escaped once more.
+        at += match text[at..] {
+            [b'"', ..] if quote == b"\\\"" => break,
+            [b'\\', b'\\', b'\\', _, ..] if quote == b"\\\"" => 4,
+            // Python's bytes and nginx escape the backslash of an escaped quote.
+            [b'\\', b'\\', b'"', next, ..] if quote == b"\"" && next.is_ascii_alphanumeric() => 3,
+            [b'\\', b'x', b'5', b'C', b'\\', b'x', _, _, ..] if quote == br"\x22" => 8,
+            [b'\\', _, ..] => 2,
+            _ => 1,
+        };
+    }
+    at
+}
+
+/// If the brackets are in a JSON string, they end with it at the latest.
+fn end_of_brackets(text: &[u8], mut at: usize, is_in_string: bool) -> usize {
+    let (mut depth, is_call) = (0_usize, text[at] == b'(');
+    while at < text.len() {
+        match (text[at], is_call) {
+            (b'[' | b'{', false) | (b'(', true) => depth += 1,
+            (b']' | b'}', false) | (b')', true) if depth == 1 => return at + 1,
+            (b']' | b'}', false) | (b')', true) => depth -= 1,
+            (b'\\', _) => at += 1,
+            (b'"', _) if is_in_string => return at,
+            (b'"', _) => at = end_of_quoted(text, at + 1, b"\""),
+            (b'\'', _) if !is_in_string && b" :=([{".contains(&text[at - 1]) => at = end_of_quoted(text, at + 1, b"'"),
+            _ => {}
+        }
+        at += 1;
+    }
+    text.len()
+}
+
+fn end_of_bare(text: &[u8], mut at: usize, kind: BareValue) -> usize {
+    let starts_a_pair = |rest: &[u8]| {
+        let name = run_length(rest, |byte| is_in_name(byte) || b"%[]".contains(byte));
+        name > 0 && rest.get(name) == Some(&b'=')
+    };
+    loop {
+        at += match &text[at..] {
+            [] | [b'\n' | b'\r' | b'\x1b', ..] | [b'\\', b'n' | b'r', ..] | [b'\\', b'x', b'0', b'D', ..] => return at,
+            // The end of the string that holds the pair.
+            [b'"'] | [b'"', b',' | b'}' | b']' | b' ' | b':', ..] if kind != BareValue::Line => return at,
+            [b'"', ..] if text.starts_with(b"{") => return at,
+            [b'\\', _, ..] if kind == BareValue::Line => 2,
+            _ if kind == BareValue::Line => 1,
+            [b' ' | b'\t', ..] | [b'\\', b't', ..] => return at,
+            rest if kind == BareValue::Clause && CLAUSE_ENDS.iter().any(|end| rest.starts_with(end.as_bytes())) => {
+                return at;
+            }
+            [0x80..=0xff, ..] if kind == BareValue::Ascii => return at,
+            [b'&' | b';' | b',', rest @ ..] if starts_a_pair(rest) => return at,
+            [b',' | b'}' | b']' | b'\\', ..] if kind == BareValue::Json => return at,
+            [b'%', b'2', b'6', ..] if kind == BareValue::Encoded => return at,
+            [b'\\', _, ..] => 2,
+            _ => 1,
+        };
+    }
+}
