@@ -8,7 +8,8 @@ use millpond_base::words::is_inside_word;
 use millpond_query::filters::line_regex;
 use regex_automata::meta::Regex;
 
-use super::values::value_after;
+use super::JsonStrings;
+use super::values::{end_of_quoted, value_after};
 use super::xml::SecretElements;
 use crate::stages::query::reason;
 
@@ -152,8 +153,19 @@ impl SecretKeys {
 
     pub(super) fn find(&self, text: &[u8], spans: &mut Vec<Range<usize>>) {
         let (mut covered, mut elements) = (0, SecretElements::default());
+        let (mut json, mut string_end) = (None, 0);
         for key in self.words(text) {
             elements.find(text, &key, spans);
+            if key.start >= string_end && json.get_or_insert_with(|| JsonStrings::of(text)).is_inside_at(key.start) {
+                string_end = end_of_quoted(text, key.start, b"\"");
+            }
+            // A key within a JSON value has its own value there too, unless it is a flag in a list.
+            let is_within = key.end + run_length(&text[key.end..], is_in_name) < string_end
+                && matches!(
+                    text[string_end..],
+                    [b'"', b',' | b'}' | b']', b' ' | b'"' | b',' | b'}' | b']' | b'\n', ..] | [b'"', b'}']
+                );
+            let text = if is_within { &text[..string_end] } else { text };
             // A value may end with the next key, as in `secret: {"secret": "x"}`.
             if let Some(value) =
                 (key.end + run_length(&text[key.end..], |byte| is_in_name(byte) || b"\\\"':".contains(byte)) >= covered)

@@ -373,7 +373,7 @@ impl RedactStage {
             merged.end = if overlaps { merged.end.max(next.end) } else { merged.end };
             overlaps
         });
-        let (mut output, mut json, mut at) = (String::with_capacity(text.len()), JsonStrings::of(text), 0);
+        let (mut output, mut json, mut at) = (String::with_capacity(text.len()), JsonStrings::of(text.as_bytes()), 0);
         for span in spans {
             let (start, end) = (text.floor_char_boundary(span.start).max(at), text.ceil_char_boundary(span.end));
             // A JSON number, array or object becomes a string, so that the document stays valid.
@@ -394,9 +394,14 @@ struct JsonStrings<'t> {
 }
 
 impl<'t> JsonStrings<'t> {
-    fn of(text: &'t str) -> Self {
-        let is_object = text.starts_with('{') && text.trim_end().ends_with('}') && text.contains("\":");
-        Self { text: is_object.then_some(text.as_bytes()), at: 0, is_inside: false }
+    fn of(text: &'t [u8]) -> Self {
+        let is_object =
+            text.starts_with(b"{") && text.trim_ascii_end().ends_with(b"}") && memmem::find(text, b"\":").is_some();
+        Self { text: is_object.then_some(text), at: 0, is_inside: false }
+    }
+
+    fn is_inside_at(&mut self, position: usize) -> bool {
+        !self.is_outside_at(position) && self.is_inside
     }
 
     fn is_outside_at(&mut self, position: usize) -> bool {
