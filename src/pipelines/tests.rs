@@ -948,6 +948,8 @@ fn a_secret_in_a_list_or_in_the_debug_output_of_a_program_is_replaced_whole() {
         ("{'password': b'a b'}", "{'password': b'#'}"),
         (r#"password: Some("a b") x"#, r##"password: Some("#") x"##),
         ("password=[a, b] x", "password=# x"),
+        ("Cookie: {a=1}; sid=b", "Cookie: #"),
+        ("password=Ab(c=d)ef x", "password=# x"),
         (
             r#"{"m": "Enter password: ", "a": "password='b", "c": 1}"#,
             r#"{"m": "Enter password: ", "a": "password='#", "c": 1}"#,

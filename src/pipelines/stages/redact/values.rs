@@ -116,9 +116,6 @@ pub(super) fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>
     if is_quoted && matches!(text.get(start), Some(b'[' | b'{')) {
         return Some(start..end_of_brackets(text, start, false));
     }
-    if let Some(opening) = opening_of_object(text, start) {
-        return Some(start..end_of_brackets(text, opening, text.starts_with(b"{\"")));
-    }
     let kind = match separator {
         [b'%', ..] => BareValue::Encoded,
         b":" if is_quoted => BareValue::Json,
@@ -127,6 +124,12 @@ pub(super) fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>
         _ if !separator.is_ascii() => BareValue::Clause,
         _ => BareValue::Word,
     };
+    if let Some(opening) = opening_of_object(text, start) {
+        // What resembles an object may only begin a header or a password.
+        let end = end_of_brackets(text, opening, text.starts_with(b"{\""));
+        let goes_on = kind == BareValue::Line || text.get(end).is_some_and(|next| !b",)]}\"'".contains(next));
+        return Some(start..if goes_on { end_of_bare(text, end, kind) } else { end });
+    }
     // An unclosed bracket must not be searched to the end of the line for each key.
     let near = &text[..text.len().min(start + LIST_BYTES_MAX)];
     let list = (text.get(start) == Some(&b'['))
