@@ -20,6 +20,7 @@ import urllib.error
 import urllib.parse
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 from chdb.session import Session
@@ -156,11 +157,38 @@ def timed(rounds, run, *arguments, **options):
     return result, statistics.median(times[1:])
 
 
+def questions_about(node, clickhouse, records):
+    """Returns the questions, for a trace in the middle of the day and a user with 30 records."""
+    source = generated(node.start, records, 0, records)
+    [trace] = clickhouse.answer(f"trace_id, 0 FROM ({generated(node.start, records, records // 2, 1)})")
+    [user] = clickhouse.answer(f"user_id, count() FROM ({source}) GROUP BY 1 HAVING count() = 30 ORDER BY 1 LIMIT 1")
+    return list(questions(trace, user))
+
+
+def growth(nodes, clickhouse, rounds):
+    """Prints how much longer each question takes on the larger of two nodes, given with their numbers of records.
+
+    A shared machine's speed drifts by more than the margin to be measured, so the nodes take turns, for at least half a second each.
+    """
+
+    def mean_ms(node, logql):
+        began, count = time.perf_counter(), 0
+        while time.perf_counter() - began < 0.5:
+            node.answer(logql)
+            count += 1
+        return 1000 * (time.perf_counter() - began) / count
+
+    print(f"| question | {nodes[0][1]} records, ms | {nodes[1][1]} records, ms | growth | least and most |\n|---|--:|--:|--:|--:|")
+    for pair in zip(*(questions_about(node, clickhouse, records) for node, records in nodes)):
+        times = [[mean_ms(node, asked[1]) for (node, _), asked in zip(nodes, pair)] for _ in range(rounds + 1)][1:]
+        small, large = map(statistics.median, zip(*times))
+        ratios = [large / small for small, large in times]
+        print(f"| {pair[0][0]} | {small:.1f} | {large:.1f} | {statistics.median(ratios):.1f} | {min(ratios):.1f}, {max(ratios):.1f} |", flush=True)
+
+
 def compare(node, clickhouse, records, rounds):
     """Prints the table, and returns the questions whose answers differ."""
-    [trace] = clickhouse.answer(f"trace_id, 0 FROM ({generated(node.start, records, records // 2, 1)})")
-    [user] = clickhouse.answer("user_id, count() FROM logs GROUP BY 1 HAVING count() = 30 ORDER BY 1 LIMIT 1")
-    asked, ratios, wrong = list(questions(trace, user)), [], []
+    asked, ratios, wrong = questions_about(node, clickhouse, records), [], []
     print("| question | Millpond, ms | ClickHouse, ms | ratio |\n|---|--:|--:|--:|")
     for name, logql, sql, error in asked:
         (found, own), (expected, baseline) = timed(rounds, node.answer, logql), timed(rounds, clickhouse.answer, sql)
@@ -203,39 +231,57 @@ def agents(node, clickhouse, records, seconds=30):
     return (node.cpu_seconds() - before) / (time.monotonic() - began)
 
 
+@contextmanager
+def started(binary, work, start):
+    work.mkdir(exist_ok=True)
+    node = Node(binary, work, start)
+    try:
+        node.send("/ready")
+        yield node
+    finally:
+        node.process.terminate()
+        node.process.wait()
+
+
+def load(node, clickhouse, records):
+    for first in range(0, records, BATCH):
+        node.send("/api/v1/records", clickhouse.ndjson(generated(node.start, records, first, min(BATCH, records - first))))
+        if first % 1_000_000 == 0:
+            print(f"sent {first} of {records} records", file=sys.stderr)
+    # An idle node seals its last records after 20 seconds. That belongs to the ingest, as ClickHouse's final merge does.
+    node.settle(25)
+    print(f"ingest of {records} records: {node.cpu_seconds():.0f} CPU seconds; peak memory {node.peak_mib()} MiB")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", help="a release build of millpond")
     parser.add_argument("--records", type=int, default=20_000_000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--keep", type=Path, metavar="DIR", help="keep the data in this directory, or use what it has")
-    parser.add_argument("--agents", action="store_true", help="measure small pushes instead; run it with each build to compare")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--agents", action="store_true", help="measure small pushes instead; run it with each build to compare")
+    mode.add_argument("--growth", action="store_true", help="compare with a second node that has a tenth of the records instead")
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as temporary:
         work = args.keep or Path(temporary)
         work.mkdir(exist_ok=True)
         loaded = work / "loaded.json"
         start, records = json.loads(loaded.read_text()) if loaded.exists() else ((int(time.time()) // DAY - 2) * DAY, args.records)
-        clickhouse, node = ClickHouse(work / "clickhouse"), Node(args.binary, work, start)
-        try:
-            node.send("/ready")
+        clickhouse = ClickHouse(work / "clickhouse")
+        with started(args.binary, work, start) as node:
             if args.agents:
                 return print(f"200 agents: {agents(node, clickhouse, records):.3f} cores")
             if not loaded.exists():
                 clickhouse.load(generated(start, records, 0, records))
-                for first in range(0, records, BATCH):
-                    node.send("/api/v1/records", clickhouse.ndjson(generated(start, records, first, min(BATCH, records - first))))
-                    if first % 1_000_000 == 0:
-                        print(f"sent {first} of {records} records", file=sys.stderr)
-                # An idle node seals its last records after 20 seconds. That belongs to the ingest, as ClickHouse's final merge does.
-                node.settle(25)
-                print(f"ingest: {node.cpu_seconds():.0f} CPU seconds; peak memory {node.peak_mib()} MiB")
+                load(node, clickhouse, records)
                 loaded.write_text(json.dumps([start, records]))
             node.settle()
-            sys.exit("\n".join(compare(node, clickhouse, records, args.rounds)) or 0)
-        finally:
-            node.process.terminate()
-            node.process.wait()
+            if not args.growth:
+                sys.exit("\n".join(compare(node, clickhouse, records, args.rounds)) or 0)
+            with started(args.binary, Path(temporary) / "tenth", start) as tenth:
+                load(tenth, clickhouse, records // 10)
+                growth([(tenth, records // 10), (node, records)], clickhouse, args.rounds)
 
 
 if __name__ == "__main__":
