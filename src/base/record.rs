@@ -15,8 +15,7 @@ pub struct SharedText(Bytes);
 impl SharedText {
     /// Returns `None` if the bytes are not valid UTF-8.
     pub fn from_utf8(bytes: Bytes) -> Option<Self> {
-        // The ASCII check is faster, especially for short strings.
-        (bytes.is_ascii() || std::str::from_utf8(&bytes).is_ok()).then_some(Self(bytes))
+        bytes.try_into().ok()
     }
 
     /// Wraps a static string. Cloning it is free.
@@ -60,6 +59,26 @@ impl AsRef<str> for SharedText {
     fn as_ref(&self) -> &str {
         self.as_str()
     }
+}
+
+impl TryFrom<Bytes> for SharedText {
+    /// The bytes, which are not valid UTF-8.
+    type Error = Bytes;
+
+    #[inline]
+    fn try_from(bytes: Bytes) -> Result<Self, Bytes> {
+        // The ASCII check is faster, especially for short strings.
+        if is_ascii(&bytes) || std::str::from_utf8(&bytes).is_ok() { Ok(Self(bytes)) } else { Err(bytes) }
+    }
+}
+
+/// Like the standard library's, which tests up to 31 last bytes one by one. That is most of the time for a line or a field.
+#[inline]
+fn is_ascii(bytes: &[u8]) -> bool {
+    let Some(last) = bytes.last_chunk() else { return bytes.is_ascii() };
+    let bits =
+        bytes.as_chunks().0.iter().fold(u64::from_ne_bytes(*last), |bits, word| bits | u64::from_ne_bytes(*word));
+    bits & 0x8080_8080_8080_8080 == 0
 }
 
 impl From<String> for SharedText {
@@ -221,7 +240,10 @@ mod tests {
 
     #[test]
     fn invalid_utf8_is_rejected() {
-        assert_eq!(SharedText::from_utf8(Bytes::from_static(b"\xff")), None);
+        for (before, after) in (0..40).flat_map(|before| (0..20).map(move |after| (before, after))) {
+            let bytes = [vec![b'a'; before], vec![0x80], vec![b'a'; after]].concat();
+            assert_eq!(SharedText::from_utf8(bytes.into()), None, "{before}, {after}");
+        }
         assert_eq!(SharedText::from_utf8(Bytes::from_static(b"ok")), Some(SharedText::from_static("ok")));
     }
 

@@ -21,7 +21,6 @@ pub use zone::DefaultTimeZone;
 
 const NANOS: i64 = 1_000_000_000;
 const DAY: i64 = 86_400;
-const EPOCH: Date = Date::constant(1970, 1, 1);
 
 /// Converts a duration to nanoseconds, the unit of timestamps. It saturates after 292 years.
 pub const fn nanos(duration: Duration) -> i64 {
@@ -96,8 +95,11 @@ fn offset(zone: &[u8]) -> Option<i64> {
 
 /// Returns the days from 1970-01-01 to a Gregorian date, or `None` if the date does not exist or its year is outside ±9999.
 pub fn days_since_epoch(year: i64, month: i64, day: i64) -> Option<i64> {
-    let date = Date::new(year.try_into().ok()?, month.try_into().ok()?, day.try_into().ok()?).ok()?;
-    Some(date.duration_since(EPOCH).as_secs() / DAY)
+    Date::new(year.try_into().ok()?, month.try_into().ok()?, day.try_into().ok()?).ok()?;
+    // jiff's subtraction takes a tenth of the time to read a line. Years begin in March here, so that the leap day comes last.
+    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
+    let leap_days = year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400);
+    Some(365 * year + leap_days + (153 * month + 2) / 5 + day - 719_469)
 }
 
 /// Converts any number of seconds since the Unix epoch to the year and the other calendar fields in UTC.
@@ -200,6 +202,12 @@ mod tests {
         #[test]
         fn arbitrary_text_never_panics(text in "(?s).{0,40}") {
             let _ = parse_rfc3339(&text);
+        }
+
+        #[test]
+        fn a_date_converts_to_days_and_back(days in -4_000_000_i64..2_900_000) {
+            let (year, civil) = civil_from_seconds(days * DAY);
+            prop_assert_eq!(days_since_epoch(year, civil.month().into(), civil.day().into()), Some(days));
         }
 
         #[test]

@@ -160,12 +160,15 @@ impl TextDecoder {
 ///
 /// If no non-ASCII byte sequence is valid UTF-8, the line is decoded as Windows-1252, the most common legacy Western encoding. If only some
 /// are invalid, those are replaced and the rest are kept.
-pub(crate) fn text(bytes: &Bytes) -> SharedText {
-    let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
-    let bytes = bytes.slice(zeros..bytes.len() - usize::from(bytes.len() > zeros && bytes.ends_with(b"\r")));
-    if let Some(text) = SharedText::from_utf8(bytes.clone()) {
-        return text;
+pub(crate) fn text(mut bytes: Bytes) -> SharedText {
+    if let [0, ..] | [.., b'\r'] = *bytes {
+        let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
+        bytes = bytes.slice(zeros..bytes.len() - usize::from(bytes.ends_with(b"\r")));
     }
+    let bytes = match bytes.try_into() {
+        Ok(text) => return text,
+        Err(bytes) => bytes,
+    };
     let has_utf8 = bytes.utf8_chunks().any(|chunk| !chunk.valid().is_ascii());
     if has_utf8 {
         return String::from_utf8_lossy(&bytes).into_owned().into();
@@ -196,7 +199,7 @@ mod tests {
 
     #[test]
     fn lines_are_decoded_as_utf8_or_windows_1252() {
-        let text = |bytes: &'static [u8]| text(&Bytes::from_static(bytes)).as_str().to_owned();
+        let text = |bytes: &'static [u8]| text(Bytes::from_static(bytes)).as_str().to_owned();
         assert_eq!(text(b"Gr\xf6\xdfe 5 \x80\x81"), "Größe 5 €\u{fffd}");
         assert_eq!(text("Größe".as_bytes()), "Größe");
         assert_eq!(text(b"Gr\xc3\xb6\xc3"), "Grö\u{fffd}", "a line truncated within a character");

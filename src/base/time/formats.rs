@@ -96,6 +96,12 @@ impl TimestampDefaults {
 
     /// Parses a date and time at the start of `text`. Also returns their length in bytes.
     pub fn parse_start(&self, text: &[u8]) -> Option<(ParsedTime, usize)> {
+        // The usual lengths of RFC 3339 in UTC, as container runtimes and most structured loggers write it.
+        if let Some(length) = [30, 27, 24, 20].into_iter().find(|end| matches!(text.get(end - 1..=*end), Some(b"Z ")))
+            && let Some(parts) = rfc3339(&text[..length])
+        {
+            return Some((parts.resolve(self), length));
+        }
         let mut cursor = TimestampParser(text);
         let parts = cursor.parts()?;
         let is_over = cursor.0.first().is_none_or(|next| !next.is_ascii_alphanumeric());
@@ -126,6 +132,7 @@ fn nanos_of(fraction: &[u8]) -> Option<i64> {
 }
 
 /// A fast path for the most common format: `2026-12-21T20:00:00.123Z`, or the same with an offset.
+#[inline]
 fn rfc3339(text: &[u8]) -> Option<TimestampParts> {
     let (prefix, rest) =
         text.split_first_chunk::<19>().filter(|(prefix, _)| [4, 7, 10, 13, 16].map(|at| prefix[at]) == *b"--T::")?;
@@ -880,6 +887,15 @@ mod tests {
         fn arbitrary_text_never_panics(text in "(?s)[0-9A-Za-z+:/., ()-]{0,40}", now: i64) {
             let _ = TimestampDefaults::utc(now).parse_unambiguous(&text);
             let _ = TimestampDefaults::utc(now).parse_start_unambiguous(text.as_bytes());
+        }
+
+        #[test]
+        fn the_fast_path_reads_a_leading_time_as_the_general_rules_do(
+            text in r"20[0-9]{2}-[01][0-9]-[0-3][0-9]T[0-2][0-9]:[0-6][0-9]:[0-6][0-9](\.([0-9]{3}){1,3})?Z (PM|UTC|\+0100|x)"
+        ) {
+            let (context, mut cursor) = (time_context(), TimestampParser(text.as_bytes()));
+            let general = cursor.parts().map(|parts| (parts.resolve(&context), text.len() - cursor.0.len()));
+            prop_assert_eq!(context.parse_start(text.as_bytes()), general);
         }
 
         #[test]

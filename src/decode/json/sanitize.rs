@@ -8,7 +8,7 @@ use crate::encoding;
 /// Replaces invalid bytes and lone surrogates such as `\ud83d` by U+FFFD, and quotes numbers that are not finite. Returns `None` if
 /// there is nothing to change.
 pub(crate) fn sanitized(body: &[u8]) -> Option<Bytes> {
-    let text = encoding::text(&Bytes::copy_from_slice(body));
+    let text = encoding::text(Bytes::copy_from_slice(body));
     let text = text.as_str();
     let mut sanitized = String::with_capacity(text.len());
     let mut rest = text;

@@ -198,7 +198,7 @@ impl RawRecord {
             && others().all(|(name, _)| (1..=LABEL_NAME_BYTES_MAX).contains(&name.len()))
             && others().map(|(name, value)| name.len() + value.text.len()).sum::<usize>() <= BYTES_MAX;
         if text_at.is_none() || !fits {
-            let trimmed = |source: &Bytes| encoding::text(&source.slice_ref(source.trim_ascii()));
+            let trimmed = |source: &Bytes| encoding::text(source.slice_ref(source.trim_ascii()));
             record.text = source.map_or_else(|| document.to_json(), trimmed);
             let is_complete = source.is_some() || members.len() <= DOCUMENT_MEMBERS_MAX;
             if is_complete && (text_at.is_none() || record.text.len() <= LINE_BYTES_MAX) {

@@ -23,7 +23,7 @@ pub(super) fn decode(
         }
         let record = match document::read(&line) {
             Ok(document) => RawRecord::of_document(document, None, collector.time_context()),
-            Err(why) => RawRecord::unreadable(encoding::text(&line), why),
+            Err(why) => RawRecord::unreadable(encoding::text(line), why),
         };
         collector.add(Ok(record)).map(drop)?;
     }

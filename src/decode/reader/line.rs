@@ -21,24 +21,19 @@ pub(super) enum TimeSource {
     Text(Option<TimePlace>),
 }
 
-/// Parses a text line into a record.
-pub(super) fn read(
-    text: SharedText,
-    time_context: &TimestampDefaults,
-    is_of_spark: &mut bool,
-) -> (RawRecord, TimeSource) {
-    let (line, mut record) = (text.as_bytes(), RawRecord::default());
+/// Parses the text of a new record. It works in place, because moving a record takes about as long as parsing its time.
+pub(super) fn read(record: &mut RawRecord, time_context: &TimestampDefaults, is_of_spark: &mut bool) -> TimeSource {
+    let line = record.text.as_bytes();
     let leading = time_context.parse_start(line);
     if let Some((time, length)) = leading
         && let Some((part, rest)) = container(&line[length..])
     {
         record.time = time;
+        record.text = SharedText::within(record.text.buffer(), &record.text.as_str()[line.len() - rest.len()..]);
         record.field("stream", Some(part.output.clone()));
-        record.text = SharedText::within(text.buffer(), &text.as_str()[line.len() - rest.len()..]);
-        return (record, TimeSource::Container(part));
+        return TimeSource::Container(part);
     }
     let (severity, rest) = priority(line).map_or((None, line), |(severity, rest)| (Some(severity), rest));
-    record.field("severity", severity.map(SharedText::from_static));
     let leading = leading.filter(|_| time_context.format.is_none()).map(|(time, length)| {
         let of_spark =
             (time == ParsedTime::Invalid).then(|| header::of_spark(line, time_context, is_of_spark)).flatten();
@@ -46,8 +41,11 @@ pub(super) fn read(
         (of_spark.unwrap_or(time), if is_cell { TimePlace::FirstCell } else { TimePlace::Standard })
     });
     let found = leading.or_else(|| search(rest, time_context));
-    (record.time, record.text) = (found.map_or(ParsedTime::Absent, |(time, _)| time), text);
-    (record, TimeSource::Text(found.map(|(_, place)| place)))
+    record.time = found.map_or(ParsedTime::Absent, |(time, _)| time);
+    if let Some(severity) = severity {
+        record.field("severity", Some(SharedText::from_static(severity)));
+    }
+    TimeSource::Text(found.map(|(_, place)| place))
 }
 
 /// Parses the ` stdout F text` that container runtimes write after the timestamp.
@@ -212,10 +210,10 @@ pub(super) fn compose_prefix_length(line: &[u8], time_context: &TimestampDefault
 
 /// Strips the `web-1  | ` of `docker compose logs`.
 fn after_compose_prefix(line: &[u8]) -> Option<&[u8]> {
-    let name = line.iter().take(SEARCHED_BYTES).position(|byte| *byte == b' ').filter(|name| *name > 0)?;
-    let rest = without_colors_at_start(line[name..].trim_ascii_start().strip_prefix(b"|")?);
     // A name has a letter and no colon, unlike a timestamp.
-    (line[..name].iter().any(u8::is_ascii_alphabetic) && !line[..name].contains(&b':')).then_some(())?;
+    let name = memchr::memchr2(b' ', b':', &line[..line.len().min(SEARCHED_BYTES)])?;
+    let rest = without_colors_at_start(line[name..].trim_ascii_start().strip_prefix(b"|")?);
+    line[..name].iter().any(u8::is_ascii_alphabetic).then_some(())?;
     Some(without_colors_at_start(rest.strip_prefix(b" ").or(rest.is_empty().then_some(rest))?))
 }
 

@@ -46,7 +46,7 @@ use self::multiline::{MultilineJoiner, TextLine};
 use self::parts::{LinePart, PartialContainerLines};
 use self::split::{RecordDelimiting, RecordSlice, RecordSplitter};
 use self::table::{TableReader, TableRowOrText};
-use self::time_layout::{SearchedLine, TimeLayout};
+use self::time_layout::{SearchedLine, TimeLayout, TimePlace};
 use crate::encoding;
 pub use crate::encoding::{NotTextError, SNIFFED_BYTES, TextEncoding, sniff};
 pub use crate::legacy_encoding::{EncodingNotice, LegacyDecoder, LegacyEncoding};
@@ -322,7 +322,9 @@ impl LogReader {
         for output in outputs {
             match output {
                 TableRowOrText::Row(entry) => self.emit(Ok(entry)),
-                TableRowOrText::Other(line, text) => self.read_record(line, text.buffer(), RecordDelimiting::Lines),
+                TableRowOrText::Other(line, text) => {
+                    self.read_record(line, text.buffer().clone(), RecordDelimiting::Lines)
+                }
             }
         }
     }
@@ -334,32 +336,30 @@ impl LogReader {
             && self.table.as_ref().is_some_and(|table| table.wants(&bytes))
         {
             return self
-                .with_table(|table, time_context, out| table.push((line, encoding::text(&bytes)), time_context, out));
+                .with_table(|table, time_context, out| table.push((line, encoding::text(bytes)), time_context, out));
         }
         if self.table.as_ref().is_some_and(|table| table.first_line().is_some()) {
             self.flush(false);
         }
         if !is_truncated {
-            return self.read_record(line, &bytes, form);
+            return self.read_record(line, bytes, form);
         }
         // This line was truncated, which the caller detects by its text exceeding the line size limit. If stripping leading zero bytes
         // brings it under the limit, report an error instead.
-        let text = encoding::text(&bytes);
+        let text = encoding::text(bytes);
         if text.len() <= LINE_BYTES_MAX {
             return self.emit(Err(ReadError { line, column: None, why: ReadErrorKind::TooLong }));
         }
         self.decide_layout();
-        let time = match self.read_line(text.clone()) {
-            (record, TimeSource::Container(_)) => record.time,
-            (record, TimeSource::Text(place)) => {
-                self.judge(SearchedLine { entry: RecordAtLine { line, record }, place }).record.time
-            }
-        };
-        let time = if time == ParsedTime::Absent { self.last } else { time };
+        let mut record = RawRecord { text: text.clone(), ..RawRecord::default() };
+        if let TimeSource::Text(place) = self.read_line(&mut record) {
+            self.judge(&mut record, place);
+        }
+        let time = if record.time == ParsedTime::Absent { self.last } else { record.time };
         self.emit(Ok(RecordAtLine { line, record: RawRecord { time, text, ..RawRecord::default() } }));
     }
 
-    fn read_record(&mut self, line: usize, bytes: &Bytes, form: RecordDelimiting) {
+    fn read_record(&mut self, line: usize, bytes: Bytes, form: RecordDelimiting) {
         let is_object = form == RecordDelimiting::Objects || bytes.trim_ascii_start().starts_with(b"{");
         if is_object {
             self.decide_layout();
@@ -368,14 +368,14 @@ impl LogReader {
             self.format = if is_object { InputFormat::Json } else { InputFormat::Text };
         }
         if self.format == InputFormat::Text
-            || self.format == InputFormat::Auto && (!is_object || self.joiner.is_continued_by(bytes))
+            || self.format == InputFormat::Auto && (!is_object || self.joiner.is_continued_by(&bytes))
         {
             return self.read_text(line, encoding::text(bytes));
         }
-        if let Some(records) = self.batches.and_then(|read| read(bytes, &self.time_context)) {
+        if let Some(records) = self.batches.and_then(|read| read(&bytes, &self.time_context)) {
             return records.into_iter().for_each(|record| self.emit(Ok(RecordAtLine { line, record })));
         }
-        match object::read(bytes, &self.time_context, self.is_explicit) {
+        match object::read(&bytes, &self.time_context, self.is_explicit) {
             Ok((record, Some(part))) => self.take_part(RecordAtLine { line, record }, part),
             Ok((mut record, None)) => {
                 if let shared @ [_, ..] = self.splitter.shared_fields() {
@@ -396,52 +396,58 @@ impl LogReader {
         }
     }
 
-    fn read_line(&mut self, text: SharedText) -> (RawRecord, TimeSource) {
-        line::read(text, &self.time_context, self.layout.as_mut().map_or(&mut false, |layout| &mut layout.is_of_spark))
+    fn read_line(&mut self, record: &mut RawRecord) -> TimeSource {
+        let is_of_spark = self.layout.as_mut().map(|layout| &mut layout.is_of_spark);
+        line::read(record, &self.time_context, is_of_spark.unwrap_or(&mut false))
     }
 
     fn read_text(&mut self, line: usize, text: SharedText) {
-        let (record, source) = self.read_line(text);
-        let entry = RecordAtLine { line, record };
-        let line = match source {
+        let mut entry = RecordAtLine { line, record: RawRecord { text, ..RawRecord::default() } };
+        let place = match self.read_line(&mut entry.record) {
             TimeSource::Container(part) => return self.take_part(entry, part),
-            TimeSource::Text(place) => SearchedLine { entry, place },
+            TimeSource::Text(place) => place,
         };
-        let Some(layout) = self.layout.as_mut().filter(|_| self.time_context.format.is_none()) else {
-            return self.push_text(line);
-        };
-        match layout.hold(line) {
-            Some(line) => self.push_text(line),
-            None if layout.can_vote() => self.decide_layout(),
-            None => {}
+        match &mut self.layout {
+            Some(layout)
+                if self.time_context.format.is_none() && layout.must_hold(entry.record.text.as_bytes(), place) =>
+            {
+                layout.hold(SearchedLine { entry, place });
+                if layout.can_vote() {
+                    self.decide_layout();
+                }
+            }
+            _ => self.push_text(entry, place),
         }
     }
 
     fn decide_layout(&mut self) {
-        for line in self.layout.as_mut().map(TimeLayout::vote).unwrap_or_default() {
-            self.push_text(line);
+        for SearchedLine { entry, place } in self.layout.as_mut().map(TimeLayout::vote).unwrap_or_default() {
+            self.push_text(entry, place);
         }
     }
 
-    fn judge(&mut self, line: SearchedLine) -> RecordAtLine {
-        self.layout.as_mut().unwrap_or(&mut TimeLayout::default()).judge(line, self.time_context.now)
+    fn judge(&mut self, record: &mut RawRecord, place: Option<TimePlace>) {
+        match &mut self.layout {
+            Some(layout) => layout.judge(record, place, self.time_context.now),
+            None => TimeLayout::default().judge(record, place, self.time_context.now),
+        }
     }
 
-    fn push_text(&mut self, line: SearchedLine) {
-        let RecordAtLine { line, mut record } = self.judge(line);
+    fn push_text(&mut self, mut entry: RecordAtLine, place: Option<TimePlace>) {
+        let record = &mut entry.record;
+        self.judge(record, place);
         let mut is_timed = record.time != ParsedTime::Absent;
         if is_timed {
             self.last = record.time;
         } else {
             record.time = self.last;
         }
-        self.add_fields(&mut record);
+        self.add_fields(record);
         let text = record.text.as_bytes();
         let start = if self.joiner.joins_traces() { line::compose_prefix_length(text, &self.time_context) } else { 0 };
         if start > 0 {
             is_timed = self.starts_record(&text[start..]);
         }
-        let entry = RecordAtLine { line, record };
         self.joiner.push(TextLine { entry, start, is_timed, output: None }, &mut self.ready);
     }
 

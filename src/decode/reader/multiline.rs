@@ -161,7 +161,9 @@ impl MultilineJoiner {
     }
 
     fn replay(&mut self, out: &mut RecordOutputQueue) {
-        std::mem::take(&mut self.deferred).into_iter().for_each(|line| self.push(line, out));
+        if !self.deferred.is_empty() {
+            std::mem::take(&mut self.deferred).into_iter().for_each(|line| self.push(line, out));
+        }
     }
 
     fn push_to_trace(&mut self, line: TextLine, out: &mut RecordOutputQueue) {

@@ -99,7 +99,7 @@ fn unwrap_text(document: &mut JsonObjectMembers, at: usize) -> Option<LinePart> 
         && name.as_bytes() == b"MESSAGE"
         && let Ok(bytes) = serde_json::from_slice::<Vec<u8>>(text.as_bytes())
     {
-        (*text, *is_string) = (encoding::text(&bytes.into()), true);
+        (*text, *is_string) = (encoding::text(bytes.into()), true);
     }
     let part =
         LinePart { output: output?, is_last: text.as_bytes().ends_with(b"\n") || text.len() < CONTAINER_PART_BYTES };

@@ -9,7 +9,7 @@ use super::header::{names_process, resembles_timestamp, starts_with_level};
 use super::line::service;
 use super::trace::TraceLineKind;
 use super::unix_time::DAY_NANOS;
-use crate::normalize::{LogSeverity, level_of_line};
+use crate::normalize::{LogSeverity, RawRecord, level_of_line};
 
 /// This many lines with a date decide.
 const DECIDING_LINES: u8 = 16;
@@ -89,20 +89,20 @@ pub(super) struct TimeLayout {
 }
 
 impl TimeLayout {
-    /// Returns the line unless it must wait for a vote, as all do after a date that the earlier lines leave in doubt.
-    pub(super) fn hold(&mut self, line: SearchedLine) -> Option<SearchedLine> {
+    /// Returns true if a line must wait for a vote, as all do after a date that the earlier lines leave in doubt.
+    pub(super) fn must_hold(&self, line: &[u8], place: Option<TimePlace>) -> bool {
         let is_in_doubt = self.standard == 0
-            && match line.place {
+            && match place {
                 Some(TimePlace::Inner | TimePlace::Sentence) => self.inner <= 2 * self.undated_records,
                 Some(TimePlace::Header) => self.inner == 0,
-                Some(TimePlace::Standard | TimePlace::FirstCell) => self.inner == 0 && starts_with_level(line.bytes()),
+                Some(TimePlace::Standard | TimePlace::FirstCell) => self.inner == 0 && starts_with_level(line),
                 None => false,
             };
-        if self.held.is_empty() && !is_in_doubt {
-            return Some(line);
-        }
+        is_in_doubt || !self.held.is_empty()
+    }
+
+    pub(super) fn hold(&mut self, line: SearchedLine) {
         self.held.push(line);
-        None
     }
 
     /// Takes over what another reader has learnt from the start of the file. Its last time is long past.
@@ -173,19 +173,18 @@ impl TimeLayout {
         }
     }
 
-    /// Returns the record, without its date if that is not its time.
-    pub(super) fn judge(&mut self, SearchedLine { mut entry, place }: SearchedLine, now: i64) -> RecordAtLine {
-        let (time, line) = (entry.record.time, entry.record.text.as_bytes());
+    /// Removes the record's date if that is not its time.
+    pub(super) fn judge(&mut self, record: &mut RawRecord, place: Option<TimePlace>, now: i64) {
+        let (time, line) = (record.time, record.text.as_bytes());
         if place.is_none() {
             self.note_untimed(line);
         }
         self.is_in_message = !place.is_some_and(|place| self.accepts(time, place, line, now));
         if self.is_in_message {
-            entry.record.time = ParsedTime::Absent;
+            record.time = ParsedTime::Absent;
         } else {
             self.is_announced = line.ends_with(b":");
         }
-        entry
     }
 
     /// Counts a line in which no date was found, if it should have one and there is a time to inherit.

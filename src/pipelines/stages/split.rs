@@ -56,7 +56,7 @@ impl<'p> StreamQueries<'p> {
         };
         let (overwritten, mut intact): (Vec<_>, Vec<_>) =
             read.iter().copied().filter(|name| may_name_message(name)).partition(|name| is_overwritten(name));
-        // A wrong guess only makes a filter keep the record, but a template would lack the message.
+        // A wrong guess harms a template most, which would lack the message.
         let formatted = || stored.iter().filter(|step| step.is_formatter()).flat_map(|step| &step.names);
         intact.sort_by_key(|name| formatted().all(|read| read != name));
         // To drop or overwrite a rarer synonym is no reason to lose the message.

@@ -343,7 +343,7 @@ pub(super) fn decode(
         {
             message = shorter;
         }
-        let text = encoding::text(&transcoder.convert(body.slice_ref(message)));
+        let text = encoding::text(transcoder.convert(body.slice_ref(message)));
         if !text.is_empty() {
             let mut raw_record = raw_record(&text, &tomorrow, collector);
             raw_record.field(

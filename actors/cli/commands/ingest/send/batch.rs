@@ -54,8 +54,8 @@ pub(crate) fn default_labels(file: &Path) -> Vec<(String, String)> {
     defaults
 }
 
-/// Returns the key of the message only if a pipeline cannot guess it, or would take it for a member of the message. The key is part of the body, so with it a node would not recognize
-/// a file that an earlier release has sent.
+/// Returns the key of the message only if a pipeline cannot guess it, or would take it for a member of the message. The key is part of the
+/// body, so with it a node would not recognize a file that an earlier release has sent.
 pub(crate) fn sent_message_key(line: &InputLogLine) -> Option<&str> {
     let is_repeated =
         |key: &str| !key.is_empty() && line.text.starts_with('{') && line.text.contains(&format!("\"{key}\""));
