@@ -1,4 +1,5 @@
-//! Joins lines into multi-line records: a stack trace with the log line that introduces it, or lines grouped by a pattern.
+//! Joins lines into multi-line records: a stack trace with the log line that introduces it, a printed object, or lines grouped by a
+//! pattern.
 //!
 //! A record is complete only when a line arrives that does not continue it, so the latest record is always held back. Lines that may start
 //! a trace, such as an exception and its message, are *candidates*. A stack frame confirms them; otherwise each becomes a separate record.
@@ -11,6 +12,7 @@ use millpond_base::record::SharedText;
 use regex_automata::meta::Regex;
 
 use super::RecordAtLine;
+use super::header::starts_with_level;
 use super::trace::{self, TraceLineKind};
 use crate::normalize::{LogSeverity, level_of_line};
 
@@ -26,7 +28,7 @@ const BLANK_LINES_MAX: usize = 8;
 pub enum MultilineMode {
     /// No lines are joined.
     Off,
-    /// Stack traces are joined.
+    /// Stack traces and printed objects are joined.
     #[default]
     Traces,
     /// A line that matches this pattern starts a record, and every other line continues one.
@@ -71,6 +73,8 @@ enum StackTraceState {
     /// Not a stack trace so far.
     #[default]
     Plain,
+    /// In the indented members of an object or list. They belong to their key, so that a redaction finds them.
+    Object,
     /// In Java, .NET or Node stack frames.
     Frames,
     /// In the message of a `Caused by` line.
@@ -105,6 +109,10 @@ pub(super) struct MultilineJoiner {
     is_in_message: bool,
     /// Lines from the container's other output stream, deferred until the trace ends.
     deferred: Vec<TextLine>,
+}
+
+fn opens_object(line: &[u8]) -> bool {
+    matches!(line.trim_ascii_end(), [.., b'(' | b'[' | b'{'])
 }
 
 type RecordOutputQueue = VecDeque<Result<RecordAtLine, super::ReadError>>;
@@ -180,7 +188,19 @@ impl MultilineJoiner {
             );
         }
         let (shape, is_indented) = (TraceLineKind::of(bytes), bytes.first().is_some_and(u8::is_ascii_whitespace));
+        // Some loggers pad the level at the start of each record.
+        let is_member = || is_indented && !starts_with_level(bytes.trim_ascii_start());
         match (self.state, shape) {
+            (StackTraceState::Object, _) if is_member() || matches!(bytes, [b')' | b']' | b'}', ..]) => {
+                let is_open = is_indented || opens_object(bytes);
+                self.append(line, if is_open { StackTraceState::Object } else { StackTraceState::Plain }, out)
+            }
+            (StackTraceState::Plain, TraceLineKind::Indented) if self.is_object_opened() && is_member() => {
+                if let Some(opening) = self.candidates.pop_if(|_| !self.is_in_message) {
+                    self.begin(opening, StackTraceState::Plain, out);
+                }
+                self.confirm(line, StackTraceState::Object, out)
+            }
             // Before Rust 1.73, the message was on the first line.
             (_, TraceLineKind::RustPanic) if !bytes.ends_with(b":") => self.begin(line, StackTraceState::Rust, out),
             (_, TraceLineKind::RustPanic) => self.begin(line, StackTraceState::RustStart, out),
@@ -257,6 +277,15 @@ impl MultilineJoiner {
         }
     }
 
+    /// Returns true if the last line ends with an opening bracket, and no exception is held that frames may still confirm.
+    fn is_object_opened(&self) -> bool {
+        let is_exception = |line: &TextLine| {
+            matches!(TraceLineKind::of(line.bytes()), TraceLineKind::Header | TraceLineKind::Uncaught)
+        };
+        let last = self.candidates.last().or(self.first.as_ref().filter(|_| self.joined.is_empty()));
+        last.is_some_and(|line| opens_object(line.bytes())) && !self.candidates.iter().any(is_exception)
+    }
+
     fn has_only_blank_candidates(&self) -> bool {
         self.candidates.iter().all(|line| line.bytes().trim_ascii().is_empty())
     }
@@ -303,7 +332,8 @@ impl MultilineJoiner {
                 self.candidates.len() == 1 && line.bytes().starts_with(b"\t") && !line.bytes().starts_with(b"\tat ")
             }
             StackTraceState::Cause => true,
-            StackTraceState::Properties
+            StackTraceState::Object
+            | StackTraceState::Properties
             | StackTraceState::Go
             | StackTraceState::RustStart
             | StackTraceState::Rust
@@ -335,7 +365,7 @@ impl MultilineJoiner {
         let breaks = 1 + skipped.min(BLANK_LINES_MAX);
         if self.joined.len().max(first.entry.record.text.len()) + breaks + line.entry.record.text.len() > LINE_BYTES_MAX
         {
-            line.entry.record.level = first.entry.record.level.or(Some(self.level_of(first)));
+            line.entry.record.level = first.entry.record.level.or(Some(self.level_of(first, state)));
             return self.begin(line, state, out);
         }
         if self.joined.is_empty() {
@@ -352,9 +382,10 @@ impl MultilineJoiner {
     }
 
     /// Returns the level of a record that starts with this line. A trace without a level marker is an error.
-    fn level_of(&self, first: &TextLine) -> LogSeverity {
+    fn level_of(&self, first: &TextLine, state: StackTraceState) -> LogSeverity {
+        let is_trace = self.joins_traces() && !matches!(state, StackTraceState::Plain | StackTraceState::Object);
         let level = level_of_line(first.bytes());
-        if level == LogSeverity::Unknown && self.joins_traces() { LogSeverity::Error } else { level }
+        if level == LogSeverity::Unknown && is_trace { LogSeverity::Error } else { level }
     }
 
     /// Emits the record being assembled. Lines held back as a possible start of a stack trace each become a separate record.
@@ -363,7 +394,7 @@ impl MultilineJoiner {
             if !self.joined.is_empty() {
                 if first.entry.record.level.is_none() {
                     first.entry.record.level =
-                        Some(self.level_of(&first)).filter(|level| *level != LogSeverity::Unknown);
+                        Some(self.level_of(&first, self.state)).filter(|level| *level != LogSeverity::Unknown);
                 }
                 first.entry.record.text = std::mem::take(&mut self.joined).into();
             }

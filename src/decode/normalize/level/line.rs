@@ -125,7 +125,8 @@ fn of_east_asian_word(line: &[u8]) -> Option<LogSeverity> {
             .any(|(open, close)| before.ends_with(open.as_bytes()) && line[end..].starts_with(close.as_bytes()));
         let is_label = [":", "："].iter().any(|colon| line[end..].starts_with(colon.as_bytes()));
         // Korean, from 0xea on, has spaces, so there the word may begin a sentence.
-        let is_column = line[start] < 0xea && before.trim_ascii_end().last().is_some_and(|last| *last != b':');
+        let is_apart = line[start] < 0xea || matches!(line[end..], [b' ', b'-' | b'|', b' ', ..] | [b'\t' | b'|', ..]);
+        let is_column = is_apart && before.trim_ascii_end().last().is_some_and(|last| *last != b':');
         (is_enclosed || ends_header(before) && (is_label || is_column)).then_some(level)
     })
 }
@@ -376,6 +377,7 @@ mod tests {
             "RuntimeException: 信息 不存在",
             "2026年12月21日 20:00:00 エラー 接続できません",
             "订单【错误】超时",
+            "2026-12-21 20:00:00,387 - app - 오류 - x",
             "E20261221 20:00:00 x",
         ] {
             assert_eq!(of_line(line.as_bytes()), LogSeverity::Error, "{line}");

@@ -331,6 +331,21 @@ fn an_access_log_gets_fields_and_keeps_its_line() {
 }
 
 #[test]
+fn an_object_that_is_printed_over_several_lines_is_one_record_and_no_error() {
+    for object in [
+        "{\n  user: 'ann',\n  token: {\n    access: 'a'\n  }\n}",
+        "2026-12-21 20:00:00 INFO got [\n  {\n    \"a\": 1\n  }\n] [\n  2\n]",
+        "Login(\n    \"a\",\n)",
+        "$VAR1 = {\n          'a' => 1\n        };",
+    ] {
+        assert_records_round_trip(&["2026-12-21 20:00:00 INFO started", object, object, "again", "  indented"]);
+        assert_ne!(entries(format!("x\n{object}"))[1].record.level, Some(LogSeverity::Error), "{object}");
+    }
+    assert_records_round_trip(&["2026-12-21 20:00:00 ERROR x\n{\n  a: 1\n}\n\tat a.B.c(B.java:1)", "sad :(", "next"]);
+    assert_records_round_trip(&[" INFO got {", " INFO next", " WARN got [\n  1", " INFO last"]);
+}
+
+#[test]
 fn rust_panics_and_php_traces_are_one_record_each() {
     let panic = "thread 'main' (81) panicked at src/main.rs:7:5:\nno disk";
     let note = "note: run with `RUST_BACKTRACE=1` environment variable to display a backtrace";
