@@ -361,6 +361,9 @@ fn an_xml_element_loses_its_nested_text_and_attributes_however_it_is_escaped() {
         "usage: login <password> <host> now",
         "usage: login <password> failed with <code>401</code>",
         "<pin>#<a>#</pin><user>ann</user>",
+        r#"<entry key="db.password">#</entry><entry key="user">ann</entry>"#,
+        r##"<add key="Password" value="#"/><property name='pin'><value>#</value></property>"##,
+        r#"<form><input name="password"><button>Go</button></form>"#,
     ] {
         let spellings = |xml: &str| {
             let escaped = entities(xml).replace('>', "&gt;");
@@ -948,6 +951,28 @@ fn a_secret_in_a_list_or_in_the_debug_output_of_a_program_is_replaced_whole() {
         ("{'password': b'a b'}", "{'password': b'#'}"),
         (r#"password: Some("a b") x"#, r##"password: Some("#") x"##),
         ("password=[a, b] x", "password=# x"),
+        ("S[password=T[type=a, value=b], x=1]", "S[password=#, x=1]"),
+        (r#"password: Some(T { a: "b", c: 1 }), x: 1"#, "password: #, x: 1"),
+        ("{ password: Set(2) { 'a', 'b' }, x: 1 }", "{ password: #, x: 1 }"),
+        (r"{ password: T { 'a' } } --password 'a'\''b' x", "{ password: # } --password '#' x"),
+        ("{ password: Uint8Array(2) [ 1, 2 ] }", "{ password: # }"),
+        ("{ password: [Object: null prototype] { v: 'a' } }", "{ password: # }"),
+        ("{'password': namespace(a='b', c='d'), 'x': 1}", "{'password': #, 'x': 1}"),
+        (
+            "password={'a', 'b'} password=(1, 'a') password: bless( {'a' => 1}, 'T' ) x",
+            "password=# password=# password: # x",
+        ),
+        (&format!("password=[{0}, {0}] password=['{0}', '{0}'] x", "a".repeat(300)), "password=# password=# x"),
+        ("{\n  password: [\n    'a',\n    'b'\n  ],\n  x: 1\n}", "{\n  password: #,\n  x: 1\n}"),
+        ("password=a(b, x=1 password=a[b=c],d x password=a( y", "password=# x=1 password=# x password=# y"),
+        (&format!("password: Some(\n    [\n{}    ],\n) x", "        1,\n".repeat(99)), "password: # x"),
+        (r#"E('{\'password\': \'a\\\'b c\', \'x\': "O\'N"}')"#, r##"E('{\'password\': \'#\', \'x\': "O\'N"}')"##),
+        (r#"{"m":"E('password=\\'a b\\' x')"}"#, r#"{"m":"E('password=\\'#\\' x')"}"#),
+        (
+            "?password%5B%5D=a&password[0]=b&u[password][first]=c&x=1",
+            "?password%5B%5D=#&password[0]=#&u[password][first]=#&x=1",
+        ),
+        (r#"x '--password=a b'"'"'c d' y '--password=a -v'"#, "x '--password=#' y '--password=# -v'"),
         ("Cookie: {a=1}; sid=b", "Cookie: #"),
         ("password=Ab(c=d)ef x", "password=# x"),
         (

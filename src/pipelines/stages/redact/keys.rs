@@ -13,9 +13,11 @@ use super::values::{end_of_quoted, value_after};
 use super::xml::SecretElements;
 use crate::stages::query::reason;
 
-/// The spellings of a quote: escaped twice or once as in JSON, in XML, by nginx, in a URL, and plain.
-pub(super) const QUOTES: [&[u8]; 15] = [
+/// The spellings of a quote: escaped twice or once as in JSON or by Python, in XML, by nginx, in a URL, and plain.
+pub(super) const QUOTES: [&[u8]; 17] = [
     br#"\\\""#,
+    br"\\'",
+    br"\'",
     br"\u0022",
     br"\u0027",
     b"&quot;",

@@ -8,6 +8,7 @@ use super::escapes::first_character;
 use super::keys::{FILLER_BYTES_MAX, QUOTES, is_in_name, prefix_length, run_length, skip};
 
 const SEPARATORS: [&[u8]; 8] = [b"=>", b"=", b":", b"%3D", b"%3A", "：".as_bytes(), "＝".as_bytes(), br"\uff1a"];
+const CLOSING_BRACKETS: [&[u8]; 2] = [b"]", b"%5D"];
 /// What Python and Rust print before the quote of a value.
 const WRAPPERS: [&[u8]; 4] = [b"Some(", b"String(", b"b", b"u"];
 /// The opening and closing marks of quotes that have no escapes, of Python's tuples and of Node's buffers.
@@ -23,8 +24,8 @@ pub(super) const DOUBLED_QUOTE: &[u8] = b"\"\"";
 const LINE_ENDS: [&[u8]; 3] = [b"\r\n", br"\r\n", br"\x0D\x0A"];
 /// These end a value in text without spaces.
 const CLAUSE_ENDS: [&str; 3] = ["，", "；", "。"];
-/// The longest list after a key without quotes, and the longest value in paired quotes.
-const LIST_BYTES_MAX: usize = 256;
+/// How far a closing mark is searched if the opening one may be a character of a password. Otherwise each key could cost the whole line.
+const SEARCHED_BYTES_MAX: usize = 256;
 
 /// How a value without quotes ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,7 +66,7 @@ pub(super) fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>
         key.start - text[..key.start].iter().rev().take(FILLER_BYTES_MAX).take_while(|byte| is_in_name(byte)).count();
     let name_end = end_of_name(text, key.end);
     let (before, name) = (text[..name_start].last(), text[name_start..name_end].to_ascii_lowercase());
-    let closed = skip(text, skip(text, name_end, &QUOTES), &[b"]", b"%5D"]);
+    let closed = after_subscripts(text, skip(text, skip(text, name_end, &QUOTES), &CLOSING_BRACKETS));
     let said = skip(text, closed, &COPULAS);
     let spaced = skip(text, said, &[b" "]);
     let is_option =
@@ -114,7 +115,7 @@ pub(super) fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>
         return (!closes).then(|| start + length..end_of_quoted(text, start + length, &text[start..start + length]));
     }
     if is_quoted && matches!(text.get(start), Some(b'[' | b'{')) {
-        return Some(start..end_of_brackets(text, start, false));
+        return Some(start..end_of_brackets(text, start, false).0);
     }
     let kind = match separator {
         [b'%', ..] => BareValue::Encoded,
@@ -124,18 +125,38 @@ pub(super) fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>
         _ if !separator.is_ascii() => BareValue::Clause,
         _ => BareValue::Word,
     };
-    if let Some(opening) = opening_of_object(text, start) {
+    let bare = end_of_bare(text, start, kind);
+    if let Some(end) = end_of_object(text, start..bare) {
         // What resembles an object may only begin a header or a password.
-        let end = end_of_brackets(text, opening, text.starts_with(b"{\""));
         let goes_on = kind == BareValue::Line || text.get(end).is_some_and(|next| !b",)]}\"'".contains(next));
         return Some(start..if goes_on { end_of_bare(text, end, kind) } else { end });
     }
-    // An unclosed bracket must not be searched to the end of the line for each key.
-    let near = &text[..text.len().min(start + LIST_BYTES_MAX)];
-    let list = (text.get(start) == Some(&b'['))
-        .then(|| end_of_brackets(near, start, false))
-        .filter(|end| text[end - 1] == b']');
-    Some(start..end_of_bare(text, start, kind).max(list.unwrap_or(0)))
+    let argument = (is_option && separator == b"=").then(|| end_of_argument(text, name_start, start)).flatten();
+    Some(start..argument.map_or(bare, |end| end.max(bare)))
+}
+
+/// Skips the rest of a name in a form, such as the `[0][id]` of `token[0][id]=`.
+fn after_subscripts(text: &[u8], at: usize) -> usize {
+    let next = |at: &usize| {
+        let start = at + prefix_length(&text[*at..], &[b"[", b"%5B"])?;
+        let end = start + run_length(&text[start..], is_in_name);
+        Some(end + prefix_length(&text[end..], &CLOSING_BRACKETS)?)
+    };
+    let end = std::iter::successors(Some(at), next).take(FILLER_BYTES_MAX).last();
+    end.filter(|end| prefix_length(&text[*end..], &[b"=", b"%3D"]).is_some()).unwrap_or(at)
+}
+
+/// Returns the end of a value with spaces, if its flag starts an argument in quotes: `'--password=a b'`.
+fn end_of_argument(text: &[u8], flag: usize, start: usize) -> Option<usize> {
+    let quote = match text[..flag] {
+        [.., b'\''] => b"'",
+        [.., b'[' | b',', b'"'] | [.., b',', b' ', b'"'] => b"\"",
+        _ => return None,
+    };
+    let near = &text[..text.len().min(start + SEARCHED_BYTES_MAX)];
+    let end = end_of_quoted(near, start, quote);
+    // The quotes may hold a whole command.
+    (end < near.len()).then(|| memmem::find(&text[start..end], b" -").map_or(end, |length| start + length))
 }
 
 /// Returns the body of a part of a multipart form, given the place of its name.
@@ -146,28 +167,47 @@ fn in_form_part(text: &[u8], name_start: usize, closed: usize) -> Option<Range<u
     Some(start..end_of_bare(text, start, BareValue::Line))
 }
 
-/// Returns the first bracket of a value that a program has printed with members: `{a: 1}`, `Token { a: 1 }`, `Token(a=1)` or `Some([1])`.
-fn opening_of_object(text: &[u8], start: usize) -> Option<usize> {
-    let named = start
-        + text
-            .get(start)
-            .filter(|first| first.is_ascii_uppercase())
-            .map_or(0, |_| run_length(&text[start..], is_in_name));
+/// Returns the end of a list or object that a program has printed, given its first word: `[1, 2]`, `Token(a=1)`, `Token { a: 1 }` or
+/// `Set(2) { 'a', 'b' }`.
+fn end_of_object(text: &[u8], word: Range<usize>) -> Option<usize> {
+    let (start, is_in_string) = (word.start, text.starts_with(b"{\""));
+    let named = start + run_length(&text[word.clone()], |byte| is_in_name(byte) || b"$@:".contains(byte));
+    let is_type = text.get(start).is_some_and(u8::is_ascii_uppercase);
     let opening = match text[named..] {
-        [b'(', b'[' | b'{', ..] if named > start => return Some(named),
-        [b'(', ..] if named > start => named,
-        [b'{', ..] => named,
-        [b' ', b'{', ..] if named > start => named + 1,
+        [b'(' | b'[' | b'{', ..] => named,
+        [b' ', b'{', b' ', b'\'' | b'"', ..] if is_type => named + 1,
+        [b' ', b'{', ..] if is_type && has_member(text, named + 1) => named + 1,
         _ => return None,
     };
-    let member = skip(text, skip(text, opening + 1, &[b" ", b"\r", b"\n"]), &QUOTES);
+    // Otherwise the bracket may be a character of a password, and counts only if it is closed nearby.
+    let first = skip(text, opening + 1, &[b" ", b"\r", b"\n", br"\n", b"[", b"{"]);
+    let is_certain = has_member(text, opening)
+        || prefix_length(&text[first..], &QUOTES).is_some_and(|length| first + length != word.end && first != word.end)
+        || first > opening + 2 && text[opening + 1] != b'['
+        || opening == start
+            && (text[..word.end].ends_with(b",") || matches!(text[word.end..], [b',', ..]) || word.len() == 1);
+    let searched = if is_certain { text } else { &text[..text.len().min(word.end + SEARCHED_BYTES_MAX)] };
+    let (end, is_closed) = end_of_brackets(searched, opening, is_in_string);
+    // Node puts the size or the prototype first.
+    let is_prefix = is_type && text[opening + 1..end].iter().rev().skip(1).all(u8::is_ascii_digit)
+        || text[start..end].ends_with(b": null prototype]");
+    match text[end..] {
+        [b' ', b'{' | b'[', ..] if is_prefix && is_closed => Some(end_of_brackets(text, end + 1, is_in_string).0),
+        _ => (end > word.end && (is_certain || is_closed)).then_some(end),
+    }
+}
+
+/// Returns true if a name and `:` or `=` follow the bracket.
+fn has_member(text: &[u8], bracket: usize) -> bool {
+    let member = skip(text, skip(text, bracket + 1, &[b" ", b"\r", b"\n"]), &QUOTES);
     let end = member + run_length(&text[member..], |byte| is_in_name(byte) || !byte.is_ascii());
-    (end > member && matches!(text.get(skip(text, end, &QUOTES)), Some(b':' | b'='))).then_some(opening)
+    end > member && matches!(text.get(skip(text, end, &QUOTES)), Some(b':' | b'='))
 }
 
 fn after_wrapper(text: &[u8], start: usize) -> usize {
     let is_wrapper = |length: &usize| {
-        prefix_length(&text[start + length..], &QUOTES).is_some() && (*length > 1 || text[start + 1] == b'\'')
+        prefix_length(&text[start + length..], &QUOTES).is_some()
+            && (*length > 1 || matches!(text[start + 1..], [b'\'', ..] | [b'\\', b'\'', ..]))
     };
     start + prefix_length(&text[start..], &WRAPPERS).filter(is_wrapper).unwrap_or(0)
 }
@@ -188,7 +228,7 @@ fn next_element(text: &[u8], at: usize) -> Option<Range<usize>> {
     if start == quote {
         // Java prints a list without quotes.
         let is_end = |at: &usize| matches!(text[*at..], [b',', b' ', ..] | [b']' | b' ' | b'"', ..]);
-        let end = (start..text.len().min(start + LIST_BYTES_MAX)).find(is_end)?;
+        let end = (start..text.len().min(start + SEARCHED_BYTES_MAX)).find(is_end)?;
         return b",]".contains(&text[end]).then_some(start..end);
     }
     let end = end_of_quoted(text, start, &text[quote..start]);
@@ -198,7 +238,7 @@ fn next_element(text: &[u8], at: usize) -> Option<Range<usize>> {
 fn in_paired_quotes(text: &[u8], at: usize) -> Option<Range<usize>> {
     let (open, close) = PAIRED_QUOTES.iter().find(|(open, _)| text[at..].starts_with(open.as_bytes()))?;
     let start = at + open.len();
-    let length = memmem::find(&text[start..text.len().min(start + LIST_BYTES_MAX)], close.as_bytes())?;
+    let length = memmem::find(&text[start..text.len().min(start + SEARCHED_BYTES_MAX)], close.as_bytes())?;
     // The marks may be characters of a value without quotes.
     let end = start + length + close.len();
     let is_end =
@@ -207,11 +247,15 @@ fn in_paired_quotes(text: &[u8], at: usize) -> Option<Range<usize>> {
 }
 
 pub(super) fn end_of_quoted(text: &[u8], mut at: usize, quote: &[u8]) -> usize {
-    while at < text.len() && !text[at..].starts_with(quote) {
+    while at < text.len() {
         // Inside a JSON string, the value's own escapes are escaped once more.
         at += match text[at..] {
-            [b'"', ..] if quote == b"\\\"" => break,
-            [b'\\', b'\\', b'\\', _, ..] if quote == b"\\\"" => 4,
+            // A shell's quotes hold an apostrophe only in these ways.
+            [b'\'', b'"', b'\'', b'"', b'\'', ..] if quote == b"'" => 5,
+            [b'\'', b'\\', b'\'', b'\'', ..] if quote == b"'" => 4,
+            [first, ..] if first == quote[0] && text[at..].starts_with(quote) => break,
+            [b'"', ..] if matches!(quote, b"\\\"" | br"\\'") => break,
+            [b'\\', b'\\', b'\\', _, ..] if matches!(quote, b"\\\"" | br"\'") => 4,
             // Python's bytes and nginx escape the backslash of an escaped quote.
             [b'\\', b'\\', b'"', next, ..] if quote == b"\"" && next.is_ascii_alphanumeric() => 3,
             [b'\\', b'x', b'5', b'C', b'\\', b'x', _, _, ..] if quote == br"\x22" => 8,
@@ -222,23 +266,23 @@ pub(super) fn end_of_quoted(text: &[u8], mut at: usize, quote: &[u8]) -> usize {
     at
 }
 
-/// If the brackets are in a JSON string, they end with it at the latest.
-fn end_of_brackets(text: &[u8], mut at: usize, is_in_string: bool) -> usize {
+/// Also returns whether they are closed. If the brackets are in a JSON string, they end with it at the latest.
+fn end_of_brackets(text: &[u8], mut at: usize, is_in_string: bool) -> (usize, bool) {
     let (mut depth, is_call) = (0_usize, text[at] == b'(');
     while at < text.len() {
         match (text[at], is_call) {
             (b'[' | b'{', false) | (b'(', true) => depth += 1,
-            (b']' | b'}', false) | (b')', true) if depth == 1 => return at + 1,
+            (b']' | b'}', false) | (b')', true) if depth == 1 => return (at + 1, true),
             (b']' | b'}', false) | (b')', true) => depth -= 1,
             (b'\\', _) => at += 1,
-            (b'"', _) if is_in_string => return at,
+            (b'"', _) if is_in_string => return (at, false),
             (b'"', _) => at = end_of_quoted(text, at + 1, b"\""),
             (b'\'', _) if !is_in_string && b" :=([{".contains(&text[at - 1]) => at = end_of_quoted(text, at + 1, b"'"),
             _ => {}
         }
         at += 1;
     }
-    text.len()
+    (text.len(), false)
 }
 
 fn end_of_bare(text: &[u8], mut at: usize, kind: BareValue) -> usize {

@@ -25,22 +25,40 @@ pub(super) struct SecretElements {
 }
 
 impl SecretElements {
-    /// Adds the secrets of the element whose name has this key, if there is one. Keys must ascend.
+    /// Adds the secrets of the element whose name, or attribute `name` or `key`, has this key, if there is one. Keys must ascend.
     pub(super) fn find(&mut self, text: &[u8], key: &Range<usize>, spans: &mut Vec<Range<usize>>) {
-        let prefix = text[..key.start].iter().rev().take(FILLER_BYTES_MAX);
-        let prefix = prefix.take_while(|byte| is_in_tag_name(byte) || **byte == b'\\').count();
-        let opened_at = |name| Some((name, OPENINGS.iter().position(|opening| has_suffix(&text[..name], opening))?));
-        let Some((name, spelling)) = (key.start - prefix..=key.start).rev().find_map(opened_at) else { return };
-        if key.end > self.string_end {
-            self.string_end = end_of_string(text, key.end);
+        let own = tag_before(text, key.start).map(|tag| (tag, key.end, key.end));
+        let Some(((name, spelling), name_end, at)) = own.or_else(|| named_by_attribute(text, key)) else { return };
+        if at > self.string_end {
+            self.string_end = end_of_string(text, at);
         }
         if key.start >= self.ends[spelling] {
             let opening = &text[name - OPENINGS[spelling].len()..name];
-            let mut reader = ElementReader { text: &text[..self.string_end], opening, at: key.end, spans };
-            reader.element(&text[name..key.end]);
+            let mut reader = ElementReader { text: &text[..self.string_end], opening, at, spans };
+            reader.element(&text[name..name_end], own.is_none());
             self.ends[spelling] = reader.at;
         }
     }
+}
+
+/// Returns the start of the tag name that reaches `at`, and the spelling of its `<`.
+fn tag_before(text: &[u8], at: usize) -> Option<(usize, usize)> {
+    let prefix = text[..at].iter().rev().take(FILLER_BYTES_MAX);
+    let prefix = prefix.take_while(|byte| is_in_tag_name(byte) || **byte == b'\\').count();
+    let opened_at = |name| Some((name, OPENINGS.iter().position(|opening| has_suffix(&text[..name], opening))?));
+    (at - prefix..=at).rev().find_map(opened_at)
+}
+
+/// For a key in `<entry key="db.password"`, returns the tag, the end of its name and the end of the attribute.
+fn named_by_attribute(text: &[u8], key: &Range<usize>) -> Option<((usize, usize), usize, usize)> {
+    let before = |at: usize, options: &[&[u8]]| {
+        options.iter().find(|option| has_suffix(&text[..at], option)).map(|option| at - option.len())
+    };
+    let name_end = |value| before(before(before(value, &QUOTES)?, &EQUALS_SIGNS)?, &[b" name", b" key"]);
+    let prefix = text[..key.start].iter().rev().take(FILLER_BYTES_MAX).take_while(|byte| is_in_tag_name(byte)).count();
+    let name_end = (key.start - prefix..=key.start).find_map(name_end)?;
+    let quote = key.end + run_length(&text[key.end..], is_in_tag_name);
+    Some((tag_before(text, name_end)?, name_end, quote + prefix_length(&text[quote..], &QUOTES)?))
 }
 
 fn has_suffix(text: &[u8], suffix: &[u8]) -> bool {
@@ -81,12 +99,12 @@ impl ElementReader<'_> {
         prefix_length(&self.text[self.at..], options).inspect(|length| self.at += length)
     }
 
-    /// Reads from within the name of the start tag.
-    fn element(&mut self, name: &[u8]) {
+    /// Reads from within the start tag. If it `may_be_void`, like HTML's `<input>`, only its own end tag makes text secret.
+    fn element(&mut self, name: &[u8], may_be_void: bool) {
         let mut depth = usize::from(self.tag(TagKind::Start) == Some(TagKind::Start));
         // Text is secret only once an end tag follows, because `<password>` is also a placeholder in messages. If words come before the
         // next start tag, as in a message, that must be the element's own.
-        let (mut namesakes, mut has_words) = (1, false);
+        let (mut namesakes, mut has_words) = (1, may_be_void);
         let (text, mut start, mut pending) = (self.text, self.at, Vec::new());
         while depth > 0 {
             let Some(end) = memmem::find(&text[self.at..], self.opening).map(|length| self.at + length) else {
