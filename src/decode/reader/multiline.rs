@@ -13,7 +13,7 @@ use regex_automata::meta::Regex;
 
 use super::RecordAtLine;
 use super::header::starts_with_level;
-use super::trace::{self, TraceLineKind};
+use super::trace::{self, TraceLineKind, continues_object, opens_object};
 use crate::normalize::{LogSeverity, level_of_line};
 
 /// The most lines that may lie between the start of a stack trace, such as an exception message, and its first frame.
@@ -111,10 +111,6 @@ pub(super) struct MultilineJoiner {
     deferred: Vec<TextLine>,
 }
 
-fn opens_object(line: &[u8]) -> bool {
-    matches!(line.trim_ascii_end(), [.., b'(' | b'[' | b'{'])
-}
-
 type RecordOutputQueue = VecDeque<Result<RecordAtLine, super::ReadError>>;
 
 impl MultilineJoiner {
@@ -127,10 +123,15 @@ impl MultilineJoiner {
         self.first.as_ref().or(self.candidates.first()).map(|line| line.entry.line)
     }
 
-    /// Returns true if the configured record start pattern makes this line continue the current record, even though it may look like JSON.
+    /// Returns true if the start pattern or an open object makes this line continue the current record, even though it may look like JSON.
     pub(super) fn is_continued_by(&self, line: &[u8]) -> bool {
         let is_open = self.first.as_ref().is_some_and(|first| first.output.is_none());
+        let is_member = || {
+            line.first().is_some_and(u8::is_ascii_whitespace)
+                && (self.state == StackTraceState::Object || self.is_object_opened())
+        };
         is_open && matches!(&self.mode, MultilineMode::Start(start) if !start.is_match(line))
+            || self.joins_traces() && is_member()
     }
 
     pub(super) fn joins_traces(&self) -> bool {
@@ -187,20 +188,30 @@ impl MultilineJoiner {
                 out,
             );
         }
-        let (shape, is_indented) = (TraceLineKind::of(bytes), bytes.first().is_some_and(u8::is_ascii_whitespace));
-        // Some loggers pad the level at the start of each record.
-        let is_member = || is_indented && !starts_with_level(bytes.trim_ascii_start());
+        let shape = TraceLineKind::of(bytes);
         match (self.state, shape) {
-            (StackTraceState::Object, _) if is_member() || matches!(bytes, [b')' | b']' | b'}', ..]) => {
-                let is_open = is_indented || opens_object(bytes);
+            _ if !continues_object(bytes) => self.push_untimed(line, shape, out),
+            (StackTraceState::Object, _) => {
+                let is_open = bytes.first().is_some_and(u8::is_ascii_whitespace) || opens_object(bytes);
                 self.append(line, if is_open { StackTraceState::Object } else { StackTraceState::Plain }, out)
             }
-            (StackTraceState::Plain, TraceLineKind::Indented) if self.is_object_opened() && is_member() => {
-                if let Some(opening) = self.candidates.pop_if(|_| !self.is_in_message) {
-                    self.begin(opening, StackTraceState::Plain, out);
-                }
-                self.confirm(line, StackTraceState::Object, out)
+            (StackTraceState::Plain, TraceLineKind::Indented) if self.is_object_opened() => {
+                self.push_first_member(line, out)
             }
+            (StackTraceState::PythonEnd, TraceLineKind::Indented | TraceLineKind::Other)
+                if self.candidates.is_empty() =>
+            {
+                self.append(line, StackTraceState::PythonEnd, out)
+            }
+            _ => self.push_untimed(line, shape, out),
+        }
+    }
+
+    /// Handles a line that neither starts a record by its timestamp nor continues an object.
+    fn push_untimed(&mut self, line: TextLine, shape: TraceLineKind, out: &mut RecordOutputQueue) {
+        let bytes = line.bytes();
+        let is_indented = bytes.first().is_some_and(u8::is_ascii_whitespace);
+        match (self.state, shape) {
             // Before Rust 1.73, the message was on the first line.
             (_, TraceLineKind::RustPanic) if !bytes.ends_with(b":") => self.begin(line, StackTraceState::Rust, out),
             (_, TraceLineKind::RustPanic) => self.begin(line, StackTraceState::RustStart, out),
@@ -277,13 +288,18 @@ impl MultilineJoiner {
         }
     }
 
-    /// Returns true if the last line ends with an opening bracket, and no exception is held that frames may still confirm.
     fn is_object_opened(&self) -> bool {
-        let is_exception = |line: &TextLine| {
-            matches!(TraceLineKind::of(line.bytes()), TraceLineKind::Header | TraceLineKind::Uncaught)
-        };
         let last = self.candidates.last().or(self.first.as_ref().filter(|_| self.joined.is_empty()));
-        last.is_some_and(|line| opens_object(line.bytes())) && !self.candidates.iter().any(is_exception)
+        last.is_some_and(|line| opens_object(line.bytes()))
+    }
+
+    /// An object in the message of an exception belongs to its trace. Another starts a record.
+    fn push_first_member(&mut self, line: TextLine, out: &mut RecordOutputQueue) {
+        let is_apart = |opening: &mut TextLine| !self.is_in_message || starts_with_level(opening.bytes());
+        if let Some(opening) = self.candidates.pop_if(is_apart) {
+            self.begin(opening, StackTraceState::Plain, out);
+        }
+        self.start_trace(line, StackTraceState::Object, out);
     }
 
     fn has_only_blank_candidates(&self) -> bool {

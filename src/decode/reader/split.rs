@@ -29,16 +29,22 @@ impl RecordDelimiting {
         if format == InputFormat::Text {
             return Some(Self::Lines);
         }
+        // Node and Python print objects that are not JSON, and those lines must keep their indentation.
+        let by_first_key = |members: &[u8]| match members.trim_ascii_start().first() {
+            None if !is_end && members.len() <= READ_BYTES_MAX => None,
+            Some(b'a'..=b'z' | b'A'..=b'Z' | b'_' | b'\'') if format == InputFormat::Auto => Some(Self::Lines),
+            _ => Some(Self::Objects),
+        };
         match first {
-            b'[' => match text[1..].trim_ascii_start().first() {
-                Some(b'{') => Some(Self::Objects),
-                None if !is_end => None,
+            b'[' => match text[1..].trim_ascii_start() {
+                [b'{', members @ ..] => by_first_key(members),
+                [] if !is_end => None,
                 _ => Some(Self::Lines),
             },
             b'{' => match memchr::memchr(b'\n', text) {
                 // The object continues on the next line.
                 Some(end) if text[..end].trim_ascii_end().last().is_some_and(|last| b"{[,".contains(last)) => {
-                    Some(Self::Objects)
+                    by_first_key(&text[1..])
                 }
                 None if !is_end && text.len() <= READ_BYTES_MAX => None,
                 _ => Some(Self::Lines),

@@ -1,5 +1,6 @@
-//! Recognizes the lines of stack traces: Java, .NET, Node, Python, Go, Rust and PHP.
+//! Recognizes the lines of printed objects and of stack traces: Java, .NET, Node, Python, Go, Rust and PHP.
 
+use super::header::starts_with_level;
 use crate::normalize::{LogSeverity, level_of_line};
 
 /// The role that a line may have in a stack trace.
@@ -119,6 +120,21 @@ pub(super) fn is_of_xdebug(line: &[u8]) -> bool {
     line.get(start..).and_then(|text| text.strip_prefix(b"PHP ")).is_some_and(|text| {
         text == b"Stack trace:" || after_number(text.trim_ascii_start()).is_some_and(|call| call.starts_with(b". "))
     })
+}
+
+/// Returns true if a line leaves a bracket open, and ends with one or, as from Python's `pprint`, with a member.
+pub(super) fn opens_object(line: &[u8]) -> bool {
+    let count = |brackets: &[u8]| line.iter().filter(|byte| brackets.contains(byte)).count();
+    match line.trim_ascii_end() {
+        [.., b'(' | b'[' | b'{'] => true,
+        [.., b',' | b'\''] => count(b"([{") > count(b")]}"),
+        _ => false,
+    }
+}
+
+/// Returns true for a member or a closing bracket. Some loggers indent each record, to pad its level.
+pub(super) fn continues_object(line: &[u8]) -> bool {
+    matches!(line, [b' ' | b'\t' | b')' | b']' | b'}', ..]) && !starts_with_level(line.trim_ascii_start())
 }
 
 impl TraceLineKind {

@@ -335,13 +335,21 @@ fn an_object_that_is_printed_over_several_lines_is_one_record_and_no_error() {
     for object in [
         "{\n  user: 'ann',\n  token: {\n    access: 'a'\n  }\n}",
         "2026-12-21 20:00:00 INFO got [\n  {\n    \"a\": 1\n  }\n] [\n  2\n]",
+        "{'token': {'a': 1,\n           'b': 2}}",
+        "got [\n  {}\n]",
         "Login(\n    \"a\",\n)",
         "$VAR1 = {\n          'a' => 1\n        };",
     ] {
         assert_records_round_trip(&["2026-12-21 20:00:00 INFO started", object, object, "again", "  indented"]);
-        assert_ne!(entries(format!("x\n{object}"))[1].record.level, Some(LogSeverity::Error), "{object}");
+        assert_records_round_trip(&[object, "again"]);
+        assert_ne!(entries(object)[0].record.level, Some(LogSeverity::Error), "{object}");
     }
     assert_records_round_trip(&["2026-12-21 20:00:00 ERROR x\n{\n  a: 1\n}\n\tat a.B.c(B.java:1)", "sad :(", "next"]);
+    assert_records_round_trip(&["x", "Error: {\n  a: 1\n}", "Error: down", "INFO got {\n  a: 1\n}", "x"]);
+    assert_records_round_trip(&[
+        "Traceback (most recent call last):\n  File \"a\", line 1\nValueError: [\n  1\n]",
+        "x",
+    ]);
     assert_records_round_trip(&[" INFO got {", " INFO next", " WARN got [\n  1", " INFO last"]);
 }
 
