@@ -363,6 +363,7 @@ fn an_xml_element_loses_its_nested_text_and_attributes_however_it_is_escaped() {
         "<pin>#<a>#</pin><user>ann</user>",
         r#"<entry key="db.password">#</entry><entry key="user">ann</entry>"#,
         r##"<add key="Password" value="#"/><property name='pin'><value>#</value></property>"##,
+        r#"<testcase name="test_password_reset" time="1">failed</testcase><bean name="password" class="a"/>"#,
         r#"<form><input name="password"><button>Go</button></form>"#,
     ] {
         let spellings = |xml: &str| {
@@ -973,6 +974,17 @@ fn a_secret_in_a_list_or_in_the_debug_output_of_a_program_is_replaced_whole() {
             "?password%5B%5D=#&password[0]=#&u[password][first]=#&x=1",
         ),
         (r#"x '--password=a b'"'"'c d' y '--password=a -v'"#, "x '--password=#' y '--password=# -v'"),
+        (
+            "bad password: { at 3\n\tat a.B(B.java:1) password: (1, 2] x",
+            "bad password: # at 3\n\tat a.B(B.java:1) password: # 2] x",
+        ),
+        ("L[password=[C@4916, host=a] U(password=(a, b=c)", "L[password=# host=a] U(password=# b=c)"),
+        ("password=['a', 'b c", "password=#"),
+        ("password=&{a b} password=T [A=b, C=d] x", "password=# password=# x"),
+        (
+            &(0..10_000).map(|n| format!("password=({n} ")).collect::<String>(),
+            &format!("{}password=#", "password=# ".repeat(16)),
+        ),
         ("Cookie: {a=1}; sid=b", "Cookie: #"),
         ("password=Ab(c=d)ef x", "password=# x"),
         (

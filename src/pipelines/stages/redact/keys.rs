@@ -155,7 +155,7 @@ impl SecretKeys {
 
     pub(super) fn find(&self, text: &[u8], spans: &mut Vec<Range<usize>>) {
         let (mut covered, mut elements) = (0, SecretElements::default());
-        let (mut json, mut string_end) = (None, 0);
+        let (mut json, mut string_end, mut strays) = (None, 0, 0);
         for key in self.words(text) {
             elements.find(text, &key, spans);
             if key.start >= string_end && json.get_or_insert_with(|| JsonStrings::of(text)).is_inside_at(key.start) {
@@ -171,7 +171,7 @@ impl SecretKeys {
             // A value may end with the next key, as in `secret: {"secret": "x"}`.
             if let Some(value) =
                 (key.end + run_length(&text[key.end..], |byte| is_in_name(byte) || b"\\\"':".contains(byte)) >= covered)
-                    .then(|| value_after(text, key))
+                    .then(|| value_after(text, key, &mut strays))
                     .flatten()
                     .filter(|value| !value.is_empty() && value.start >= covered)
             {

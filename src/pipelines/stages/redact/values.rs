@@ -26,6 +26,8 @@ const LINE_ENDS: [&[u8]; 3] = [b"\r\n", br"\r\n", br"\x0D\x0A"];
 const CLAUSE_ENDS: [&str; 3] = ["，", "；", "。"];
 /// How far a closing mark is searched if the opening one may be a character of a password. Otherwise each key could cost the whole line.
 const SEARCHED_BYTES_MAX: usize = 256;
+/// Each stray bracket costs a search of the whole text, so after this many, the next one takes all that it encloses.
+const STRAY_BRACKETS_MAX: usize = 16;
 
 /// How a value without quotes ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,7 +63,7 @@ fn end_of_name(text: &[u8], key_end: usize) -> usize {
         .unwrap_or_else(|| key_end + run_length(&text[key_end..], is_in_name))
 }
 
-pub(super) fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>> {
+pub(super) fn value_after(text: &[u8], key: Range<usize>, strays: &mut usize) -> Option<Range<usize>> {
     let name_start =
         key.start - text[..key.start].iter().rev().take(FILLER_BYTES_MAX).take_while(|byte| is_in_name(byte)).count();
     let name_end = end_of_name(text, key.end);
@@ -126,7 +128,7 @@ pub(super) fn value_after(text: &[u8], key: Range<usize>) -> Option<Range<usize>
         _ => BareValue::Word,
     };
     let bare = end_of_bare(text, start, kind);
-    if let Some(end) = end_of_object(text, start..bare) {
+    if let Some(end) = end_of_object(text, start..bare, strays) {
         // What resembles an object may only begin a header or a password.
         let goes_on = kind == BareValue::Line || text.get(end).is_some_and(|next| !b",)]}\"'".contains(next));
         return Some(start..if goes_on { end_of_bare(text, end, kind) } else { end });
@@ -168,33 +170,43 @@ fn in_form_part(text: &[u8], name_start: usize, closed: usize) -> Option<Range<u
 }
 
 /// Returns the end of a list or object that a program has printed, given its first word: `[1, 2]`, `Token(a=1)`, `Token { a: 1 }` or
-/// `Set(2) { 'a', 'b' }`.
-fn end_of_object(text: &[u8], word: Range<usize>) -> Option<usize> {
+/// `Set(2) { 'a', 'b' }`. `strays` counts the brackets of this text that were found to be neither.
+fn end_of_object(text: &[u8], word: Range<usize>, strays: &mut usize) -> Option<usize> {
     let (start, is_in_string) = (word.start, text.starts_with(b"{\""));
-    let named = start + run_length(&text[word.clone()], |byte| is_in_name(byte) || b"$@:".contains(byte));
+    let named = start + run_length(&text[word.clone()], |byte| is_in_name(byte) || b"$@:&".contains(byte));
     let is_type = text.get(start).is_some_and(u8::is_ascii_uppercase);
     let opening = match text[named..] {
+        // Java prints only the address of an array.
+        [b'[', b'A'..=b'Z', b'@', ..] => return None,
         [b'(' | b'[' | b'{', ..] => named,
         [b' ', b'{', b' ', b'\'' | b'"', ..] if is_type => named + 1,
-        [b' ', b'{', ..] if is_type && has_member(text, named + 1) => named + 1,
+        [b' ', b'{' | b'[', ..] if is_type && has_member(text, named + 1) => named + 1,
         _ => return None,
     };
-    // Otherwise the bracket may be a character of a password, and counts only if it is closed nearby.
-    let first = skip(text, opening + 1, &[b" ", b"\r", b"\n", br"\n", b"[", b"{"]);
-    let is_certain = has_member(text, opening)
-        || prefix_length(&text[first..], &QUOTES).is_some_and(|length| first + length != word.end && first != word.end)
-        || first > opening + 2 && text[opening + 1] != b'['
-        || opening == start
-            && (text[..word.end].ends_with(b",") || matches!(text[word.end..], [b',', ..]) || word.len() == 1);
-    let searched = if is_certain { text } else { &text[..text.len().min(word.end + SEARCHED_BYTES_MAX)] };
-    let (end, is_closed) = end_of_brackets(searched, opening, is_in_string);
+    let (end, is_closed) = end_of_brackets(text, opening, is_in_string);
     // Node puts the size or the prototype first.
     let is_prefix = is_type && text[opening + 1..end].iter().rev().skip(1).all(u8::is_ascii_digit)
         || text[start..end].ends_with(b": null prototype]");
-    match text[end..] {
-        [b' ', b'{' | b'[', ..] if is_prefix && is_closed => Some(end_of_brackets(text, end + 1, is_in_string).0),
-        _ => (end > word.end && (is_certain || is_closed)).then_some(end),
+    if is_prefix && is_closed && matches!(text[end..], [b' ', b'{' | b'[', ..]) {
+        return Some(end_of_brackets(text, end + 1, is_in_string).0);
     }
+    // An object may be cut off. Without a sign of one, the bracket may be a character of a password or a sentence.
+    let first = skip(text, opening + 1, &[b" ", b"\r", b"\n", b"[", b"{"]);
+    let has_elements = has_member(text, opening) && (is_type || text[opening] == b'{')
+        || matches!(text[first..], [b'"' | b'\'', next, ..] if next.is_ascii_alphanumeric());
+    let is_object = has_elements || is_closed && !closes_outer(text, opening, end);
+    *strays += usize::from(!is_object);
+    (end > word.end && (is_object || *strays > STRAY_BRACKETS_MAX)).then_some(end)
+}
+
+/// Returns true if the last bracket of its kind in the text, before `end`, is needed to close one that was open before `opening`.
+fn closes_outer(text: &[u8], opening: usize, end: usize) -> bool {
+    let before = &text[opening.saturating_sub(SEARCHED_BYTES_MAX)..opening];
+    let count = |byte| memchr::memchr_iter(byte, before).count();
+    // Colour codes leave square brackets open.
+    text[opening] != b'['
+        && count(text[opening]) > count(text[end - 1])
+        && memchr::memchr(text[end - 1], &text[end..]).is_none()
 }
 
 /// Returns true if a name and `:` or `=` follow the bracket.
@@ -268,12 +280,12 @@ pub(super) fn end_of_quoted(text: &[u8], mut at: usize, quote: &[u8]) -> usize {
 
 /// Also returns whether they are closed. If the brackets are in a JSON string, they end with it at the latest.
 fn end_of_brackets(text: &[u8], mut at: usize, is_in_string: bool) -> (usize, bool) {
-    let (mut depth, is_call) = (0_usize, text[at] == b'(');
+    let (mut depth, opening) = (0_usize, text[at]);
     while at < text.len() {
-        match (text[at], is_call) {
-            (b'[' | b'{', false) | (b'(', true) => depth += 1,
-            (b']' | b'}', false) | (b')', true) if depth == 1 => return (at + 1, true),
-            (b']' | b'}', false) | (b')', true) => depth -= 1,
+        match (text[at], opening) {
+            (byte, _) if byte == opening => depth += 1,
+            (b')', b'(') | (b']', b'[') | (b'}', b'{') if depth == 1 => return (at + 1, true),
+            (b')', b'(') | (b']', b'[') | (b'}', b'{') => depth -= 1,
             (b'\\', _) => at += 1,
             (b'"', _) if is_in_string => return (at, false),
             (b'"', _) => at = end_of_quoted(text, at + 1, b"\""),

@@ -34,8 +34,9 @@ impl SecretElements {
         }
         if key.start >= self.ends[spelling] {
             let opening = &text[name - OPENINGS[spelling].len()..name];
-            let mut reader = ElementReader { text: &text[..self.string_end], opening, at, spans };
-            reader.element(&text[name..name_end], own.is_none());
+            let mut reader =
+                ElementReader { text: &text[..self.string_end], opening, at, is_entry: own.is_none(), spans };
+            reader.element(&text[name..name_end]);
             self.ends[spelling] = reader.at;
         }
     }
@@ -49,7 +50,7 @@ fn tag_before(text: &[u8], at: usize) -> Option<(usize, usize)> {
     (at - prefix..=at).rev().find_map(opened_at)
 }
 
-/// For a key in `<entry key="db.password"`, returns the tag, the end of its name and the end of the attribute.
+/// For a key that ends the name in `<entry key="db.password"`, returns the tag, the end of its name and the end of the attribute.
 fn named_by_attribute(text: &[u8], key: &Range<usize>) -> Option<((usize, usize), usize, usize)> {
     let before = |at: usize, options: &[&[u8]]| {
         options.iter().find(|option| has_suffix(&text[..at], option)).map(|option| at - option.len())
@@ -57,8 +58,7 @@ fn named_by_attribute(text: &[u8], key: &Range<usize>) -> Option<((usize, usize)
     let name_end = |value| before(before(before(value, &QUOTES)?, &EQUALS_SIGNS)?, &[b" name", b" key"]);
     let prefix = text[..key.start].iter().rev().take(FILLER_BYTES_MAX).take_while(|byte| is_in_tag_name(byte)).count();
     let name_end = (key.start - prefix..=key.start).find_map(name_end)?;
-    let quote = key.end + run_length(&text[key.end..], is_in_tag_name);
-    Some((tag_before(text, name_end)?, name_end, quote + prefix_length(&text[quote..], &QUOTES)?))
+    Some((tag_before(text, name_end)?, name_end, key.end + prefix_length(&text[key.end..], &QUOTES)?))
 }
 
 fn has_suffix(text: &[u8], suffix: &[u8]) -> bool {
@@ -91,6 +91,8 @@ struct ElementReader<'a> {
     text: &'a [u8],
     opening: &'a [u8],
     at: usize,
+    /// Set if an attribute has the key. Then only `value` is secret, and text if the own end tag follows, which `<input>` lacks.
+    is_entry: bool,
     spans: &'a mut Vec<Range<usize>>,
 }
 
@@ -99,12 +101,12 @@ impl ElementReader<'_> {
         prefix_length(&self.text[self.at..], options).inspect(|length| self.at += length)
     }
 
-    /// Reads from within the start tag. If it `may_be_void`, like HTML's `<input>`, only its own end tag makes text secret.
-    fn element(&mut self, name: &[u8], may_be_void: bool) {
+    /// Reads from within the start tag.
+    fn element(&mut self, name: &[u8]) {
         let mut depth = usize::from(self.tag(TagKind::Start) == Some(TagKind::Start));
         // Text is secret only once an end tag follows, because `<password>` is also a placeholder in messages. If words come before the
         // next start tag, as in a message, that must be the element's own.
-        let (mut namesakes, mut has_words) = (1, may_be_void);
+        let (mut namesakes, mut has_words) = (1, self.is_entry);
         let (text, mut start, mut pending) = (self.text, self.at, Vec::new());
         while depth > 0 {
             let Some(end) = memmem::find(&text[self.at..], self.opening).map(|length| self.at + length) else {
@@ -174,7 +176,8 @@ impl ElementReader<'_> {
         let start = quote + prefix_length(&text[quote..], &QUOTES)?;
         let end = end_of_quoted(text, start, &text[quote..start]);
         let is_descriptive = name.starts_with(b"xmlns") || name.starts_with(b"xsi:") || has_suffix(name, b"type");
-        self.spans.extend((start < end && !is_descriptive).then_some(start..end));
+        let is_secret = if self.is_entry { name.eq_ignore_ascii_case(b"value") } else { !is_descriptive };
+        self.spans.extend((start < end && is_secret).then_some(start..end));
         self.at = end;
         self.take(&QUOTES).map(drop)
     }
