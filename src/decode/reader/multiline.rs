@@ -191,9 +191,9 @@ impl MultilineJoiner {
         let shape = TraceLineKind::of(bytes);
         match (self.state, shape) {
             _ if !continues_object(bytes) => self.push_untimed(line, shape, out),
-            (StackTraceState::Object, _) => {
+            (StackTraceState::Object, _) if self.has_only_blank_candidates() => {
                 let is_open = bytes.first().is_some_and(u8::is_ascii_whitespace) || opens_object(bytes);
-                self.append(line, if is_open { StackTraceState::Object } else { StackTraceState::Plain }, out)
+                self.confirm(line, if is_open { StackTraceState::Object } else { StackTraceState::Plain }, out)
             }
             (StackTraceState::Plain, TraceLineKind::Indented) if self.is_object_opened() => {
                 self.push_first_member(line, out)
@@ -290,7 +290,9 @@ impl MultilineJoiner {
 
     fn is_object_opened(&self) -> bool {
         let last = self.candidates.last().or(self.first.as_ref().filter(|_| self.joined.is_empty()));
-        last.is_some_and(|line| opens_object(line.bytes()))
+        // Node quotes a line of the source before an uncaught error.
+        let is_uncaught = |line: &TextLine| TraceLineKind::of(line.bytes()) == TraceLineKind::Uncaught;
+        last.is_some_and(|line| opens_object(line.bytes())) && !self.candidates.first().is_some_and(is_uncaught)
     }
 
     /// An object in the message of an exception belongs to its trace. Another starts a record.

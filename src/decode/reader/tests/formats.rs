@@ -350,6 +350,8 @@ fn an_object_that_is_printed_over_several_lines_is_one_record_and_no_error() {
         "Traceback (most recent call last):\n  File \"a\", line 1\nValueError: [\n  1\n]",
         "x",
     ]);
+    assert_records_round_trip(&["cut {\n  a: 1", "TypeError: x\n    at f (/a.js:1:2)", "x"]);
+    assert_records_round_trip(&["/a.js:1\n  f(\n  ^\n\nTypeError: x\n    at f (/a.js:1:2)", "x"]);
     assert_records_round_trip(&[" INFO got {", " INFO next", " WARN got [\n  1", " INFO last"]);
 }
 
