@@ -157,12 +157,12 @@ def timed(rounds, run, *arguments, **options):
     return result, statistics.median(times[1:])
 
 
-def questions_about(node, clickhouse, records):
-    """Returns the questions, for a trace in the middle of the day and a user with 30 records."""
+def sought_ids(node, clickhouse, records):
+    """Returns a trace in the middle of the day and a user with 30 records."""
     source = generated(node.start, records, 0, records)
     [trace] = clickhouse.answer(f"trace_id, 0 FROM ({generated(node.start, records, records // 2, 1)})")
     [user] = clickhouse.answer(f"user_id, count() FROM ({source}) GROUP BY 1 HAVING count() = 30 ORDER BY 1 LIMIT 1")
-    return list(questions(trace, user))
+    return trace, user
 
 
 def growth(nodes, clickhouse, rounds):
@@ -179,7 +179,7 @@ def growth(nodes, clickhouse, rounds):
         return 1000 * (time.perf_counter() - began) / count
 
     print(f"| question | {nodes[0][1]} records, ms | {nodes[1][1]} records, ms | growth | least and most |\n|---|--:|--:|--:|--:|")
-    for pair in zip(*(questions_about(node, clickhouse, records) for node, records in nodes)):
+    for pair in zip(*(questions(*sought_ids(node, clickhouse, records)) for node, records in nodes)):
         times = [[mean_ms(node, asked[1]) for (node, _), asked in zip(nodes, pair)] for _ in range(rounds + 1)][1:]
         small, large = map(statistics.median, zip(*times))
         ratios = [large / small for small, large in times]
@@ -188,7 +188,8 @@ def growth(nodes, clickhouse, rounds):
 
 def compare(node, clickhouse, records, rounds):
     """Prints the table, and returns the questions whose answers differ."""
-    asked, ratios, wrong = questions_about(node, clickhouse, records), [], []
+    trace, user = sought_ids(node, clickhouse, records)
+    asked, ratios, wrong = list(questions(trace, user)), [], []
     print("| question | Millpond, ms | ClickHouse, ms | ratio |\n|---|--:|--:|--:|")
     for name, logql, sql, error in asked:
         (found, own), (expected, baseline) = timed(rounds, node.answer, logql), timed(rounds, clickhouse.answer, sql)
