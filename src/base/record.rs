@@ -32,7 +32,7 @@ impl SharedText {
     }
 
     pub fn as_str(&self) -> &str {
-        std::str::from_utf8(&self.0).expect("validated on construction")
+        simdutf8::basic::from_utf8(&self.0).expect("validated on construction")
     }
 
     /// Returns the bytes without revalidating them.
