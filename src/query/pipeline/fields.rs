@@ -116,6 +116,9 @@ struct RecordLabel<'a> {
     origin: LabelOrigin,
 }
 
+/// The index of a label, or else where it belongs.
+type Place = Result<usize, usize>;
+
 /// The labels of one record. Stages may set empty values, which filters treat as absent.
 #[derive(Clone, Debug)]
 pub struct RecordLabels<'a> {
@@ -162,7 +165,7 @@ impl<'a> RecordLabels<'a> {
         fields
     }
 
-    fn find(&self, name: &str) -> Result<usize, usize> {
+    fn find(&self, name: &str) -> Place {
         // Most names differ in their first bytes, so this loop ends before a call of `memcmp` would begin.
         self.fields.binary_search_by(|field| field.name.bytes().cmp(name.bytes()))
     }
@@ -215,8 +218,13 @@ impl<'a> RecordLabels<'a> {
     }
 
     fn put(&mut self, field: RecordLabel<'a>) {
+        self.put_at(self.find(&field.name), field);
+    }
+
+    #[inline]
+    fn put_at(&mut self, place: Place, field: RecordLabel<'a>) {
         self.track(&field, true);
-        match self.find(&field.name) {
+        match place {
             Ok(at) => {
                 let old = std::mem::replace(&mut self.fields[at], field);
                 self.track(&old, false);
@@ -270,38 +278,39 @@ impl<'a> RecordLabels<'a> {
 
     /// Sets a label extracted by a parser, unless a stage has already set that name. The first value wins, even across parsers.
     pub(super) fn extract(&mut self, name: Cow<'a, str>, value: Cow<'a, str>) -> Result<(), LabelLimitExceeded> {
-        let Some(name) = self.extracted_name(name) else { return Ok(()) };
+        let Some((name, place)) = self.extracted_name(name) else { return Ok(()) };
         self.check_limits(&name, &value)?;
-        self.put_extracted(name, value);
+        self.put_extracted(place, name, value);
         Ok(())
     }
 
     /// Like [`Self::extract`], for a label that the query names. The query's size bounds those.
     pub(super) fn extract_beyond_limits(&mut self, name: Cow<'a, str>, value: Cow<'a, str>) {
-        if let Some(name) = self.extracted_name(name) {
-            self.put_extracted(name, value);
+        if let Some((name, place)) = self.extracted_name(name) {
+            self.put_extracted(place, name, value);
         }
     }
 
-    /// Returns the name of the label for a key, unless that is already set.
-    #[inline]
-    fn extracted_name(&self, name: Cow<'a, str>) -> Option<Cow<'a, str>> {
+    /// Returns the name and the place of the label for a key, unless that is already set.
+    #[inline(always)]
+    fn extracted_name(&self, name: Cow<'a, str>) -> Option<(Cow<'a, str>, Place)> {
         let name = if self.spelling == Spelling::Ascii && !name.is_ascii() {
             label_name(&name).into_owned().into()
         } else {
             name
         };
         let name = if self.is_taken(&name) && !mutant!(ExtractedOverStored) { extracted(&name) } else { name };
-        let parsed = self.find(&name).is_ok_and(|at| self.fields[at].origin == LabelOrigin::Parsed);
-        (!parsed && !self.used_names.contains(&name)).then_some(name)
+        let place = self.find(&name);
+        let parsed = place.is_ok_and(|at| self.fields[at].origin == LabelOrigin::Parsed);
+        (!parsed && !self.used_names.contains(&name)).then_some((name, place))
     }
 
-    #[inline]
-    fn put_extracted(&mut self, name: Cow<'a, str>, value: Cow<'a, str>) {
+    #[inline(always)]
+    fn put_extracted(&mut self, place: Place, name: Cow<'a, str>, value: Cow<'a, str>) {
         if !name.is_ascii() {
             self.aliases.push((label_name(&name).into(), name.to_string()));
         }
-        self.put(RecordLabel { name, value, origin: LabelOrigin::Parsed });
+        self.put_at(place, RecordLabel { name, value, origin: LabelOrigin::Parsed });
     }
 
     /// Checks that another label fits within the per-record limits.
@@ -335,7 +344,12 @@ impl<'a> RecordLabels<'a> {
 
     /// Returns the value of `__error__`, if set.
     pub fn error(&self) -> Option<&str> {
-        self.get(ERROR).filter(|error| !error.is_empty())
+        // Comparing lengths is cheaper than a search by name.
+        self.fields
+            .iter()
+            .find(|field| field.name == ERROR)
+            .map(|field| &*field.value)
+            .filter(|error| !error.is_empty())
     }
 
     /// Returns all non-empty labels as one set.

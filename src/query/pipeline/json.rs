@@ -93,12 +93,12 @@ impl<'a> JsonReader<'a> {
             Some(b'"') => Ok(JsonValue::Text(self.string()?)),
             Some(b'{') => {
                 let start = self.at;
-                self.object(&mut |reader, _| reader.value().map(|_| ()))?;
+                self.object(|reader, _| reader.skip_value())?;
                 Ok(JsonValue::Nested(&self.text[start..self.at]))
             }
             Some(b'[') => {
                 let start = self.at;
-                self.array(&mut |reader, _| reader.value().map(|_| ()))?;
+                self.array(|reader, _| reader.skip_value())?;
                 Ok(JsonValue::Nested(&self.text[start..self.at]))
             }
             Some(b't') => self.word("true").map(JsonValue::Plain),
@@ -109,8 +109,18 @@ impl<'a> JsonReader<'a> {
         }
     }
 
+    /// Like [`Self::value`], without a call for the commonest types.
+    #[inline(always)]
+    fn skip_value(&mut self) -> JsonResult<()> {
+        match self.peek() {
+            Some(b'"') => self.string().map(drop),
+            Some(b'0'..=b'9') => self.number().map(drop),
+            Some(_) | None => self.value().map(drop),
+        }
+    }
+
     /// Reads an object. `each` is called with each key and must read its value.
-    pub(super) fn object(&mut self, each: &mut dyn FnMut(&mut Self, Cow<'a, str>) -> JsonResult<()>) -> JsonResult<()> {
+    pub(super) fn object(&mut self, mut each: impl FnMut(&mut Self, Cow<'a, str>) -> JsonResult<()>) -> JsonResult<()> {
         self.take(b'{', "an object")?;
         self.enter_nested()?;
         if self.peek() == Some(b'}') {
@@ -132,7 +142,7 @@ impl<'a> JsonReader<'a> {
     }
 
     /// Reads an array. `each` is called with each index and must read the item.
-    fn array(&mut self, each: &mut dyn FnMut(&mut Self, usize) -> JsonResult<()>) -> JsonResult<()> {
+    fn array(&mut self, mut each: impl FnMut(&mut Self, usize) -> JsonResult<()>) -> JsonResult<()> {
         self.take(b'[', "an array")?;
         self.enter_nested()?;
         if self.peek() == Some(b']') {
@@ -152,17 +162,26 @@ impl<'a> JsonReader<'a> {
     /// Reads an object or an array. Calls `each` at the start of each value, and stops once it returns false.
     fn members(&mut self, mut each: impl FnMut(&Self, Member<'_>) -> bool) -> JsonResult<()> {
         let mut is_stopped = false;
-        let mut visit = |reader: &mut Self, member: Member<'_>| {
-            is_stopped = !each(reader, member);
-            // Only an error ends the reading.
-            let stop = || LineParseError { failure: PipelineErrorKind::Json, details: String::new() };
-            if is_stopped { Err(stop()) } else { reader.value().map(drop) }
-        };
         let read = match self.peek() {
-            Some(b'[') => self.array(&mut |reader, index| visit(reader, Member::Index(index))),
-            Some(_) | None => self.object(&mut |reader, key| visit(reader, Member::Key(&key))),
+            Some(b'[') => {
+                self.array(|reader, index| reader.skip_if(each(reader, Member::Index(index)), &mut is_stopped))
+            }
+            Some(_) | None => {
+                self.object(|reader, key| reader.skip_if(each(reader, Member::Key(&key)), &mut is_stopped))
+            }
         };
         if is_stopped { Ok(()) } else { read }
+    }
+
+    #[inline(always)]
+    fn skip_if(&mut self, goes_on: bool, is_stopped: &mut bool) -> JsonResult<()> {
+        *is_stopped = !goes_on;
+        // Only an error ends the reading.
+        if goes_on {
+            self.skip_value()
+        } else {
+            Err(LineParseError { failure: PipelineErrorKind::Json, details: String::new() })
+        }
     }
 
     fn enter_nested(&mut self) -> JsonResult<()> {
@@ -189,6 +208,7 @@ impl<'a> JsonReader<'a> {
         Ok(&self.text[start..self.at])
     }
 
+    #[inline]
     fn number(&mut self) -> JsonResult<&'a str> {
         let start = self.at;
         self.skip(b"-");
@@ -504,7 +524,7 @@ pub(crate) fn paths(line: &str, spelling: Spelling) -> BTreeMap<String, Vec<Stri
         path: &mut Vec<String>,
         paths: &mut JsonPathsByLabel,
     ) -> JsonResult<()> {
-        reader.object(&mut |reader, key| {
+        reader.object(|reader, key| {
             path.push(key.into_owned());
             if reader.peek() == Some(b'{') {
                 walk(reader, spelling, path, paths)?;
@@ -523,7 +543,7 @@ pub(crate) fn paths(line: &str, spelling: Spelling) -> BTreeMap<String, Vec<Stri
 
 impl<'l> FlattenedObject<'l, '_> {
     fn read(&mut self, line: &'l str) -> JsonResult<()> {
-        JsonReader::new(line).object(&mut |reader, key| match reader.peek() {
+        JsonReader::new(line).object(|reader, key| match reader.peek() {
             Some(b'{') => {
                 self.prefix.push_str(&field_name(&key));
                 self.nested(reader)?;
@@ -538,7 +558,7 @@ impl<'l> FlattenedObject<'l, '_> {
     }
 
     fn nested(&mut self, reader: &mut JsonReader<'l>) -> JsonResult<()> {
-        reader.object(&mut |reader, key| {
+        reader.object(|reader, key| {
             let end = self.prefix.len();
             self.prefix.push('_');
             push_field_name(&mut self.prefix, &key);

@@ -292,6 +292,18 @@ impl LogPipeline {
             && self.steps.iter().all(|step| step.run(timestamp, record, &self.named))
     }
 
+    /// If the only stage is `| json` or `| logfmt`, passes its keys and values to `found`, until that returns false. Returns true if it has
+    /// passed all of them and found no error.
+    pub fn only_parse<'a>(&'a self, line: &'a str, mut found: impl FnMut(&str, &str) -> bool) -> bool {
+        let sink: LabelSink<'_, 'a> =
+            &mut |name, value| if found(&name, &value) { Ok(()) } else { Err(LabelLimitExceeded::Labels) };
+        match &self.steps[..] {
+            [CompiledStage::Json(parser)] => parser.parse(line, sink).is_ok(),
+            [CompiledStage::Logfmt(parser)] => parser.parse(line, sink).is_ok(),
+            _ => false,
+        }
+    }
+
     /// Returns the names that the label filters read, and how many of them come before the first parser or formatter.
     pub fn filtered_names(&self) -> (Vec<String>, usize) {
         let mut names = self.names.clone();

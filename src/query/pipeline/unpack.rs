@@ -35,7 +35,7 @@ fn read(line: &str) -> Result<Option<PackedEntry<'_>>, LineParseError> {
     let mut entry = None;
     let mut labels = Vec::new();
     let mut reader = JsonReader::new(line);
-    reader.object(&mut |reader, key| {
+    reader.object(|reader, key| {
         match reader.value()? {
             JsonValue::Text(text) if key == ENTRY => {
                 entry.get_or_insert(text);
