@@ -356,6 +356,11 @@ fn a_secret_in_a_list_or_in_the_debug_output_of_a_program_is_replaced_whole() {
             &(0..10_000).map(|n| format!("password=({n} ")).collect::<String>(),
             &format!("{}password=#", "password=# ".repeat(16)),
         ),
+        ("{'Authorization': 'Bearer '\n   \"it's \"\n   'b',\n 'x': 1}", "{'Authorization': '#',\n 'x': 1}"),
+        ("{\n  password: 'a\\n' +\n    'b',\n  x: 'y'\n}", "{\n  password: '#',\n  x: 'y'\n}"),
+        (r#"{"m":"{'password': 'a '\n    'b'}"}"#, r#"{"m":"{'password': '#'}"}"#),
+        ("'password': 'a'\n 'x': 'y' --password 'a' 'b'", "'password': '#'\n 'x': 'y' --password '#' 'b'"),
+        ("{ password: [ \x1b[32m'a'\x1b[39m ], x: 1 }", "{ password: #, x: 1 }"),
         ("Cookie: {a=1}; sid=b", "Cookie: #"),
         ("password=Ab(c=d)ef x", "password=# x"),
         (

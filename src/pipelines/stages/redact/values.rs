@@ -114,7 +114,7 @@ pub(super) fn value_after(text: &[u8], key: Range<usize>, strays: &mut usize) ->
     if let Some(length) = prefix_length(&text[start..], &QUOTES) {
         // The quote may instead close a JSON string that ends with the key.
         let closes = !is_quoted && length == 1 && matches!(text[start + 1..], [] | [b'}'] | [b',', b'"', ..]);
-        return (!closes).then(|| start + length..end_of_quoted(text, start + length, &text[start..start + length]));
+        return (!closes).then(|| start + length..end_of_literals(text, start + length, length));
     }
     if is_quoted && matches!(text.get(start), Some(b'[' | b'{')) {
         return Some(start..end_of_brackets(text, start, false).0);
@@ -258,6 +258,25 @@ fn in_paired_quotes(text: &[u8], at: usize) -> Option<Range<usize>> {
     text.get(end).is_none_or(is_end).then_some(start..start + length)
 }
 
+/// Like [`end_of_quoted`], given the length of the quote before `start`. Python and Node continue a long string with another on the next line.
+fn end_of_literals(text: &[u8], mut start: usize, mut quote: usize) -> usize {
+    let mut last = None;
+    loop {
+        let end = end_of_quoted(text, start, &text[start - quote..start]);
+        let closed = text.len().min(end + quote);
+        if let Some(last) = last.filter(|_| text.get(closed) == Some(&b':')) {
+            return last;
+        }
+        let joined = skip(text, closed, &[b" +"]);
+        let Some(line) = prefix_length(&text[joined..], &[b"\n", b"\r\n", br"\n"]).map(|length| joined + length) else {
+            return end;
+        };
+        let next = after_wrapper(text, line + run_length(&text[line..], |byte| *byte == b' '));
+        let Some(length) = prefix_length(&text[next..], &QUOTES).filter(|_| next > line) else { return end };
+        (last, start, quote) = (Some(end), next + length, length);
+    }
+}
+
 pub(super) fn end_of_quoted(text: &[u8], mut at: usize, quote: &[u8]) -> usize {
     while at < text.len() {
         // Inside a JSON string, the value's own escapes are escaped once more.
@@ -286,7 +305,9 @@ fn end_of_brackets(text: &[u8], mut at: usize, is_in_string: bool) -> (usize, bo
             (byte, _) if byte == opening => depth += 1,
             (b')', b'(') | (b']', b'[') | (b'}', b'{') if depth == 1 => return (at + 1, true),
             (b')', b'(') | (b']', b'[') | (b'}', b'{') => depth -= 1,
-            (b'\\', _) => at += 1,
+            // The bracket of a colour code is never closed.
+            (b'\\', _) if text[at..].starts_with(br"\u001b[") => at += br"u001b[".len(),
+            (b'\\' | b'\x1b', _) => at += 1,
             (b'"', _) if is_in_string => return (at, false),
             (b'"', _) => at = end_of_quoted(text, at + 1, b"\""),
             (b'\'', _) if !is_in_string && b" :=([{".contains(&text[at - 1]) => at = end_of_quoted(text, at + 1, b"'"),
