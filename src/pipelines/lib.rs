@@ -131,8 +131,8 @@ impl Pipeline {
         bounds: &TimestampBounds,
     ) -> Result<PipelineOutput, OutputTooLarge> {
         let last_match = self.stages.iter().rposition(|stage| stage.is_redaction() && stage.is_conditional());
-        let mut contexts: Vec<_> =
-            self.stages.iter().map(|_| (StageContext::new(bounds), StageContext::new(bounds))).collect();
+        let context = || StageContext::new(&self.stages, bounds);
+        let mut contexts: Vec<_> = self.stages.iter().map(|_| (context(), context())).collect();
         let (mut output, mut counts) = (OutputStreams::default(), PipelineCounts::default());
         for StreamRecords { labels, records } in streams {
             for sent in records {
@@ -172,7 +172,7 @@ impl Pipeline {
         bounds: &TimestampBounds,
         RunOptions { may_be_split, sheds }: RunOptions,
     ) -> Result<PipelineOutput, OutputTooLarge> {
-        let mut contexts: Vec<_> = self.stages.iter().map(|_| StageContext::new(bounds)).collect();
+        let mut contexts: Vec<_> = self.stages.iter().map(|_| StageContext::new(&self.stages, bounds)).collect();
         let (mut output, mut counts) = (OutputStreams::default(), PipelineCounts::default());
         for StreamRecords { labels, records } in streams {
             let queries = may_be_split.then(|| StreamQueries::new(&self.stages, labels));

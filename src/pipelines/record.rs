@@ -11,9 +11,11 @@ use crate::PipelineCounts;
 pub(crate) struct PipelineRecord {
     pub(crate) labels: Labels,
     pub(crate) record: Record,
-    /// The labels and the record before each `logql` stage, which may have parted a secret from its key. The oldest is first. Each record
-    /// also has the fields that its stage has extracted and removed again.
-    pub(crate) earlier: Vec<(Labels, Record)>,
+    /// The labels before the first `logql` stage, once that has run.
+    pub(crate) first_labels: Option<Labels>,
+    /// The record before each `logql` stage, which may have parted a secret from its key. The oldest is first. Each also has the fields that
+    /// its stage has extracted and removed again. Empty unless a stage follows secrets.
+    pub(crate) earlier: Vec<Record>,
     /// The values that those stages have copied, under the names by which they read them.
     pub(crate) copied: TextPairs,
     /// Set by a stage that could not do its work, to the reason. The record is still stored.
@@ -112,6 +114,7 @@ impl PipelineRecord {
         Self {
             labels: labels.clone(),
             record,
+            first_labels: None,
             earlier: Vec::new(),
             copied: Vec::new(),
             failure: None,
@@ -121,6 +124,11 @@ impl PipelineRecord {
             is_redacted: false,
             has_new_names: false,
         }
+    }
+
+    /// Returns the labels as they were before any query could copy a part of the line into them.
+    pub(crate) fn sent_labels(&self) -> &Labels {
+        self.first_labels.as_ref().unwrap_or(&self.labels)
     }
 
     /// Returns the index of a field, given one of its names or the name that it has as a label.

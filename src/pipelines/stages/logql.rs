@@ -1,6 +1,7 @@
 //! Runs LogQL stages and stores their output: filters drop the record, and extracted labels become fields.
 
 use std::cmp::Reverse;
+use std::mem::{replace, take};
 
 use millpond_base::label::{Labels, Spelling};
 use millpond_base::limits::{LABEL_NAME_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX};
@@ -13,7 +14,7 @@ use super::labels::is_valid_label;
 use super::query::{Passes, RecordQuery, UNKNOWN};
 use super::steps::QueryRun;
 use super::{Stage, StageContext, Verdict};
-use crate::record::PipelineRecord;
+use crate::record::{LineKind, ParseState, PipelineRecord};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -35,8 +36,15 @@ impl Stage for LogQlStage {
     }
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
+        if let Some(metadata) = self.with_plain_keys(record, &mut context.names) {
+            let has_matched = metadata.len() > record.record.metadata.len() || record.parsed.has_matched == Some(true);
+            record.parsed = ParseState { has_matched: Some(has_matched), ..ParseState::default() };
+            record.failure = None;
+            replace_fields(record, metadata, Vec::new(), context);
+            return Verdict::Keep;
+        }
         let derived = record.derived_fields();
-        let read = |run: QueryRun<'_>, passes| {
+        let read = |run: &mut QueryRun<'_>, passes| {
             let QueryRun { output, state, copied, removed, loses_line, .. } = run;
             let (metadata, is_complete) = fields(record, &output.fields, &mut context.names);
             let is_unchanged = std::ptr::eq(output.line.as_bytes(), record.record.line.as_bytes());
@@ -45,28 +53,28 @@ impl Stage for LogQlStage {
                 Some(error) if error == PipelineErrorKind::Json.as_str() => Some("the line is not a JSON object"),
                 Some(_) => Some("a parser, comparison or template set __error__"),
                 None if passes == Passes::Unknown => Some(UNKNOWN),
-                None if loses_line => Some("a template lacks the values of the line"),
+                None if *loses_line => Some("a template lacks the values of the line"),
                 None => (!is_complete).then_some("the extracted fields do not all fit in a record"),
             };
-            (line, metadata, labels(&record.labels, &output.fields), failure, (state, copied, removed))
+            (line, metadata, labels(&record.labels, &output.fields), failure, (*state, take(copied), take(removed)))
         };
         let Some((line, metadata, labels, failure, notes)) = self.0.run(record, record.parsed, read) else {
             return Verdict::Drop;
         };
-        let (state, mut copied, mut removed) = notes;
+        let (state, mut copied, removed) = notes;
         record.parsed = state;
         record.copied.append(&mut copied);
         // Such names may be equal on Loki's routes.
         record.has_new_names |= metadata.iter().any(|(name, _)| !name.as_bytes().is_ascii());
-        let output = Record { timestamp: record.record.timestamp, line: record.record.line.clone(), metadata };
-        record.record.metadata.append(&mut removed);
-        record.earlier.push((record.labels.clone(), std::mem::replace(&mut record.record, output)));
+        replace_fields(record, metadata, removed, context);
         record.failure = failure;
         let is_rewritten = line.is_some();
         if let Some(line) = line {
             record.record.line = line;
         }
-        self.restore_derived(record, derived, is_rewritten);
+        if !record.derived.is_empty() {
+            self.restore_derived(record, derived, is_rewritten);
+        }
         if let Some(labels) = labels {
             record.relabel(labels.iter());
         }
@@ -79,6 +87,34 @@ impl Stage for LogQlStage {
 }
 
 impl LogQlStage {
+    /// A shortcut for the commonest stage, a lone parser on a whole line. Returns the record's new fields, unless there is an error, a limit
+    /// is reached, or a name needs the rules of [`RecordLabels`].
+    fn with_plain_keys(&self, input: &PipelineRecord, names: &mut Vec<SharedText>) -> Option<TextPairs> {
+        let parser = self.0.lone_parser()?;
+        let (Record { line, metadata: sent, .. }, labels) = (&input.record, &input.labels);
+        let sent_names =
+            || sent.iter().map(|(name, _)| name.as_bytes()).chain(labels.iter().map(|(name, _)| name.as_bytes()));
+        let is_whole = input.parsed.line == LineKind::Whole && input.message.is_none() && input.derived.is_empty();
+        (is_whole && sent_names().all(is_plain)).then_some(())?;
+
+        let mut fields = Vec::with_capacity(sent.len() + names.len());
+        fields.extend_from_slice(sent);
+        let mut bytes = input.record.raw_bytes() - line.len();
+        let is_complete = parser.only_parse(line.as_str(), |name, value| {
+            bytes += name.len() + value.len();
+            fields.push((shared_name(names, fields.len() - sent.len(), line, name), share(line, value)));
+            let fits = fields.len() <= METADATA_FIELDS_MAX
+                && bytes <= METADATA_BYTES_MAX
+                && name.len() <= LABEL_NAME_BYTES_MAX;
+            fits && is_plain(name.as_bytes()) && sent_names().all(|sent| !is_spelled(sent, name.as_bytes()))
+        });
+        is_complete.then_some(())?;
+        fields[sent.len()..].sort_by(|(left, _), (right, _)| left.as_bytes().iter().cmp(right.as_bytes()));
+        let is_distinct = fields[sent.len()..].windows(2).all(|pair| pair[0].0 != pair[1].0);
+        fields.extract_if(sent.len().., |(_, value)| value.is_empty()).for_each(drop);
+        is_distinct.then_some(fields)
+    }
+
     /// Restores the fields of an access log that the query has left alone, and makes them follow a new line.
     fn restore_derived(&self, record: &mut PipelineRecord, mut derived: TextPairs, is_rewritten: bool) {
         derived.retain(|field @ (name, _)| {
@@ -99,6 +135,41 @@ impl LogQlStage {
         }
         record.record.metadata.append(&mut derived);
     }
+}
+
+/// Returns true for an ASCII name that is neither reserved nor the result of a collision.
+#[inline]
+fn is_plain(name: &[u8]) -> bool {
+    name.first().is_some_and(u8::is_ascii_alphabetic) && name.is_ascii() && !name.ends_with(b"extracted")
+}
+
+/// Returns true if LogQL spells a plain name as `label`.
+#[inline]
+fn is_spelled(name: &[u8], label: &[u8]) -> bool {
+    name.len() == label.len()
+        && name.iter().map(|byte| if byte.is_ascii_alphanumeric() { byte } else { &b'_' }).eq(label)
+}
+
+/// Gives the record its new fields, and keeps what a redaction needs of its past. `removed` were extracted and removed again.
+#[inline]
+fn replace_fields(record: &mut PipelineRecord, fields: TextPairs, removed: TextPairs, context: &StageContext<'_>) {
+    let mut metadata = replace(&mut record.record.metadata, fields);
+    if context.keeps_earlier {
+        metadata.extend(removed);
+        record.earlier.push(Record { timestamp: record.record.timestamp, line: record.record.line.clone(), metadata });
+    }
+    record.first_labels.get_or_insert_with(|| record.labels.clone());
+}
+
+/// Returns the name of the new field number `at`, which is usually that of the previous record.
+#[inline]
+fn shared_name(names: &mut Vec<SharedText>, at: usize, line: &SharedText, name: &str) -> SharedText {
+    match names.get_mut(at) {
+        Some(known) if known.as_bytes() == name.as_bytes() => {}
+        Some(other) => *other = share(line, name),
+        None => names.push(share(line, name)),
+    }
+    names[at].clone()
 }
 
 /// Returns the labels if the stages have removed one or given it a new value.
@@ -154,13 +225,8 @@ fn fields(
             continue;
         }
         bytes += size;
-        let at = fields.len() - remaining;
-        match names.get_mut(at) {
-            Some(known) if known.as_bytes() == name.as_bytes() => {}
-            Some(other) => *other = share(&input.record.line, name),
-            None => names.push(share(&input.record.line, name)),
-        }
-        fields.push((names[at].clone(), share(&input.record.line, value)));
+        let line = &input.record.line;
+        fields.push((shared_name(names, fields.len() - remaining, line, name), share(line, value)));
     }
     // Of fields with the same ASCII name, the last keeps it. That must be one that was sent, or else the first in the line.
     let mut foreign: Vec<_> = fields.extract_if(remaining.., |(name, _)| !name.as_bytes().is_ascii()).collect();

@@ -56,6 +56,11 @@ trait Stage: Send + Sync + 'static {
         None
     }
 
+    /// Returns true if it needs the record as it was before each query.
+    fn follows_secrets(&self) -> bool {
+        false
+    }
+
     /// Returns true if it replaces the whole value of a field with this name.
     fn redacts(&self, _name: &str) -> bool {
         false
@@ -77,6 +82,8 @@ impl Verdict {
 /// What one stage has while it runs on one part.
 pub(crate) struct StageContext<'a> {
     bounds: &'a TimestampBounds,
+    /// Whether any stage of the pipeline follows secrets.
+    keeps_earlier: bool,
     /// Whether the selector of `match` selects the previous record's stream.
     selected: LabelsMemo<bool>,
     /// For a stage that maps labels to labels. `None` stands for unchanged ones.
@@ -86,8 +93,9 @@ pub(crate) struct StageContext<'a> {
 }
 
 impl<'a> StageContext<'a> {
-    pub(crate) fn new(bounds: &'a TimestampBounds) -> Self {
-        Self { bounds, selected: LabelsMemo(None), relabelled: LabelsMemo(None), names: Vec::new() }
+    pub(crate) fn new(stages: &[ConditionalStage], bounds: &'a TimestampBounds) -> Self {
+        let keeps_earlier = stages.iter().any(|stage| stage.stage.follows_secrets());
+        Self { bounds, keeps_earlier, selected: LabelsMemo(None), relabelled: LabelsMemo(None), names: Vec::new() }
     }
 }
 

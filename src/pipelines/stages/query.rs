@@ -102,6 +102,12 @@ impl RecordQuery {
         self.selector.is_some()
     }
 
+    /// Returns the parser if that is the only stage, and renames no key.
+    pub(super) fn lone_parser(&self) -> Option<&LogPipeline> {
+        let [step] = &self.steps[..] else { return None };
+        (step.is_parser() && !step.renames && !self.leading.has_leading_filters()).then_some(&step.pipeline)
+    }
+
     pub(super) fn selects(&self, labels: &Labels) -> bool {
         self.selector.as_ref().is_none_or(|selector| selector.matches(labels))
     }
@@ -119,7 +125,7 @@ impl RecordQuery {
         &self,
         sent: &PipelineRecord,
         state: ParseState,
-        read: impl FnOnce(QueryRun<'_>, Passes) -> T,
+        read: impl FnOnce(&mut QueryRun<'_>, Passes) -> T,
     ) -> Option<T> {
         let PipelineRecord { labels, record, .. } = sent;
         self.leading.leading_line_filters().matches(record.line.as_bytes()).then_some(())?;
@@ -138,7 +144,7 @@ impl RecordQuery {
             self.steps.iter().filter(|step| step.kind != StepKind::Filter).all(|step| run.step(step));
         }
         run.finish();
-        Some(read(run, if is_in_doubt { Passes::Unknown } else { Passes::Yes }))
+        Some(read(&mut run, if is_in_doubt { Passes::Unknown } else { Passes::Yes }))
     }
 
     /// Returns true if a filter needs a value that the record may have had. `failed` is the step that it did not pass.

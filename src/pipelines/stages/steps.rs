@@ -34,11 +34,13 @@ pub(super) enum StepKind {
 /// One stage of a query.
 pub(super) struct Step {
     pub(super) kind: StepKind,
-    pipeline: LogPipeline,
+    pub(super) pipeline: LogPipeline,
     /// The labels that it reads, or the keys that it extracts.
     pub(super) names: Vec<String>,
     /// The labels that `label_format` sets, or that a parser gives to those keys.
     targets: Vec<String>,
+    /// Whether the targets differ from the names.
+    pub(super) renames: bool,
     pub(super) is_json: bool,
     /// Whether it gives names to parts of a line that does not name them.
     captures: bool,
@@ -80,7 +82,7 @@ impl Step {
         };
         let is_json = matches!(stage, PipelineStage::Json(_));
         let captures = matches!(stage, PipelineStage::Pattern(_) | PipelineStage::Regexp(_));
-        Ok(Self { kind, pipeline, names, targets, is_json, captures })
+        Ok(Self { kind, pipeline, renames: names != targets, names, targets, is_json, captures })
     }
 
     pub(super) fn is_parser(&self) -> bool {
@@ -306,7 +308,7 @@ impl<'a> QueryRun<'a> {
         {
             return true;
         }
-        let sent_labels = self.record.earlier.first().map_or(&self.record.labels, |(labels, _)| labels);
+        let sent_labels = self.record.sent_labels();
         let is_from_line =
             |name: &str| self.value(name).is_some() && sent_labels.get(name).is_none() && !is_added(name);
         let is_incomplete = names().any(|name| self.value(name).is_none());

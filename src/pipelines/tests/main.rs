@@ -163,6 +163,10 @@ fn output_is_bounded_and_can_be_reduced_by_the_copies_of_the_line() {
     assert!(shown(&output)[0].ends_with("| sent=x e=e") && output.1.shed == 450);
 }
 
+/// Keys that collide with each other, with a label or with a reserved name.
+const KEY: &str = r"a|b|c|password|a[._]b|app|app[._]extracted|__error__|1a|用户";
+const VALUE: &str = r#"1|"hunter22"|""|null|"a\\nb"|\{"b":2\}|x"#;
+
 proptest! {
     #![proptest_config(Config { cases: 16, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() })]
 
@@ -176,6 +180,27 @@ proptest! {
                 let line = serde_json::json!({"text": format!("{before} {text}{after}"), "n": 1}).to_string();
                 let output = redacted(&pipeline, &line);
                 prop_assert!(!output.contains(secret) && serde_json::from_str::<serde_json::Value>(&output).is_ok(), "{line} became {output}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_lone_parser_gives_the_same_result_as_one_before_a_stage_without_effect(
+        records in proptest::collection::vec((proptest::collection::vec((KEY, VALUE), 0..4), proptest::option::of(KEY)), 20),
+    ) {
+        let many: Vec<_> = (0..130).map(|number| (format!("k{number}"), "1".to_owned())).collect();
+        let at_limits = (125..130).map(|keys| (many[..keys].to_vec(), None));
+        let records: Vec<_> = records.into_iter().chain(at_limits).collect();
+        for parser in ["| json", "| json a, b, a_b, app", "| logfmt", "| logfmt --strict --keep-empty"] {
+            let [lone, followed] = ["", "| drop absent"].map(|more| {
+                pipeline(&format!("{{kind='logql', query='{parser} {more}'}}, {{kind='logql', query='| line_format \"{{{{.a}}}}{{{{.b}}}}\"'}}, {ALL}"))
+            });
+            for (pairs, field) in &records {
+                let (json, logfmt): (Vec<_>, Vec<_>) =
+                    pairs.iter().map(|(key, value)| (format!("\"{key}\":{value}"), format!("{key}={value}"))).unzip();
+                let fields: Vec<_> = field.iter().map(|name| (name.as_str(), "1")).collect();
+                let sent = stream(&[&format!("{{{}}}", json.join(",")), &logfmt.join(" ")], &fields);
+                prop_assert_eq!(lone.apply(&sent, &BOUNDS), followed.apply(&sent, &BOUNDS), "{} on {:?}", parser, sent);
             }
         }
     }

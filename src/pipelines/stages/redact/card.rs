@@ -28,7 +28,7 @@ fn is_in_number(byte: &u8) -> bool {
 
 #[inline]
 pub(super) fn find(text: &[u8], spans: &mut Vec<Range<usize>>) {
-    if text.is_ascii() && !text.contains(&b'\\') { find_ascii(text, spans) } else { find_any_width(text, spans) }
+    if memchr::memchr2(0xef, b'\\', text).is_none() { find_ascii(text, spans) } else { find_any_width(text, spans) }
 }
 
 /// Also reads the full-width digits, space and hyphen of East Asian keyboards, and their JSON escapes.

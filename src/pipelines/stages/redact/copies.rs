@@ -27,9 +27,9 @@ fn find(secrets: &BTreeSet<&[u8]>, text: &[u8]) -> Vec<Range<usize>> {
 }
 
 impl RedactStage {
-    /// Runs after the detectors, which have searched `searched_line`.
-    pub(super) fn redact_copies(&self, searched_line: &SharedText, record: &mut PipelineRecord) {
-        let PipelineRecord { labels, record, earlier, copied, is_redacted, .. } = record;
+    /// Runs after the detectors, with the line that they have replaced, if any.
+    pub(super) fn redact_copies(&self, replaced_line: Option<SharedText>, record: &mut PipelineRecord) {
+        let PipelineRecord { labels, record, first_labels, earlier, copied, is_redacted, .. } = record;
         // The detectors have changed the copies of these values in the same way.
         // Only this stage also looks for the old values. Keeping both would double the list in every stage.
         let mut replaced = Vec::new();
@@ -38,18 +38,19 @@ impl RedactStage {
                 replaced.push((name.clone(), std::mem::replace(value, new.into())));
             }
         }
-        let Some((sent_labels, sent)) = earlier.first().filter(|_| self.keys.is_some() || !self.patterns.is_empty())
+        let Some((sent_labels, sent)) = first_labels.as_ref().zip(earlier.first()).filter(|_| self.follows_secrets())
         else {
             return;
         };
+        let searched_line = replaced_line.unwrap_or_else(|| record.line.clone());
         let is_secret = |name: &SharedText| self.redacts(name.as_str());
-        let fields = earlier.iter().flat_map(|(_, earlier)| &earlier.metadata).filter(|(name, _)| is_secret(name));
+        let fields = earlier.iter().flat_map(|earlier| &earlier.metadata).filter(|(name, _)| is_secret(name));
         let (of_fields, short): (Vec<_>, Vec<_>) = fields.partition(|(_, value)| is_distinct(value.as_bytes()));
         let mut of_fields: BTreeSet<&[u8]> = of_fields.into_iter().map(|(_, value)| value.as_bytes()).collect();
         let short = short.into_iter().map(|(_, value)| value.as_bytes());
         let captured: Vec<&[u8]> = short.filter(|value| self.is_unnamed_in(sent.line.as_bytes(), value)).collect();
         let (mut secrets, mut credentials) = (of_fields.clone(), BTreeSet::new());
-        for (_, earlier) in earlier.iter().filter(|(_, earlier)| !copied.is_empty() || earlier.line != *searched_line) {
+        for earlier in earlier.iter().filter(|earlier| !copied.is_empty() || earlier.line != searched_line) {
             let values = earlier.metadata.iter().map(|(_, value)| value);
             for text in values.chain([&earlier.line]).map(SharedText::as_bytes) {
                 // A key such as `token` also finds counters and flags.
@@ -71,13 +72,11 @@ impl RedactStage {
         }
 
         let line = record.line.as_bytes();
-        let mut spans = if sent.line == *searched_line { Vec::new() } else { find(&copied, line) };
+        let mut spans = if sent.line == searched_line { Vec::new() } else { find(&copied, line) };
         // A stage may have removed or renamed the field, and left its value in the line.
         let is_searched = |secret: &&&[u8]| {
             is_distinct(secret)
-                && (is_unique(secret)
-                    || sent.line != *searched_line
-                    || self.is_unnamed_in(sent.line.as_bytes(), secret))
+                && (is_unique(secret) || sent.line != searched_line || self.is_unnamed_in(sent.line.as_bytes(), secret))
         };
         let words = of_fields.union(&copied).filter(is_searched).chain(&captured);
         spans.extend(words.flat_map(|secret| repetitions(line, secret)));

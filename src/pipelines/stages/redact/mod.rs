@@ -107,7 +107,7 @@ impl Stage for RedactStage {
         let known: BTreeSet<&[u8]> = of_line.iter().copied().chain(of_fields.iter().map(Vec::as_slice)).collect();
         spans.extend((self.tokens && is_key_material(line.as_bytes())).then_some(0..line.len()));
         let redacted_line = (!spans.is_empty()).then(|| self.replace(line.as_str(), spans));
-        let has_patterns = !self.patterns.is_empty() || self.keys.is_some();
+        let has_patterns = self.follows_secrets();
         for (name, value) in &mut record.record.metadata {
             let is_plain_name = lacks_builtins(name.as_bytes());
             if is_plain_name && !has_patterns && lacks_builtins(value.as_bytes()) {
@@ -138,19 +138,20 @@ impl Stage for RedactStage {
                 (record.is_redacted, record.has_new_names) = (true, true);
             }
         }
-        let sent_labels = record.earlier.first().map_or(&record.labels, |(labels, _)| labels);
-        let redact = || self.redact_labels(&record.labels, sent_labels, &of_line);
+        let redact = || self.redact_labels(&record.labels, record.sent_labels(), &of_line);
         if let Some(labels) =
             if of_line.is_empty() { context.relabelled.get(&record.labels, redact).clone() } else { redact() }
         {
             (record.labels, record.is_redacted) = (labels, true);
         }
-        let searched_line = line.clone();
-        if let Some(line) = redacted_line {
-            (record.record.line, record.is_redacted) = (line.into(), true);
-        }
-        self.redact_copies(&searched_line, record);
+        record.is_redacted |= redacted_line.is_some();
+        let replaced_line = redacted_line.map(|line| std::mem::replace(&mut record.record.line, line.into()));
+        self.redact_copies(replaced_line, record);
         Verdict::Keep
+    }
+
+    fn follows_secrets(&self) -> bool {
+        !self.patterns.is_empty() || self.keys.is_some()
     }
 
     fn redacts(&self, name: &str) -> bool {
