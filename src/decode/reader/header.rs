@@ -64,6 +64,11 @@ pub(super) fn names_process(line: &[u8]) -> bool {
     !line.first().is_some_and(u8::is_ascii_whitespace) && words(start).take(2).any(is_process)
 }
 
+/// Returns true if a process follows a date of up to three words and a host. Syslog never prints such a line as a part of another.
+pub(super) fn is_syslog(line: &[u8]) -> bool {
+    words(&line[..line.len().min(SEARCHED_BYTES)]).take(5).any(is_process)
+}
+
 /// Returns true for `INFO x`, `[info] x` and `INFO:root:x`.
 pub(super) fn starts_with_level(line: &[u8]) -> bool {
     let line = without_colors_at_start(line);

@@ -201,11 +201,13 @@ pub(super) fn service(line: &[u8]) -> Option<&[u8]> {
     line.split(|byte| *byte == b' ').next().filter(|name| LogSeverity::of_any_language(name).is_none())
 }
 
-/// Returns the length of the prefix that `docker compose logs` has put before a line, including the timestamp that `-t` adds.
-pub(super) fn compose_prefix_length(line: &[u8], time_context: &TimestampDefaults) -> usize {
-    let Some(rest) = service(line).and_then(|_| after_compose_prefix(without_colors_at_start(line))) else { return 0 };
-    let time = time_context.parse_start(rest).filter(|(_, length)| *length == "2026-12-21T20:00:00.000000000Z".len());
-    line.len() - rest.len() + time.map_or(0, |(_, length)| rest.len().min(length + 1))
+/// Returns the length of what Docker has put before a line: the service of `docker compose logs`, and the timestamp of `--timestamps`.
+pub(super) fn docker_prefix_length(line: &[u8], time_context: &TimestampDefaults) -> usize {
+    const TIME_BYTES: usize = "2026-12-21T20:00:00.000000000Z".len();
+    let rest = service(line).and_then(|_| after_compose_prefix(without_colors_at_start(line))).unwrap_or(line);
+    let has_time = matches!(rest.get(TIME_BYTES - 1..), Some([b'Z'] | [b'Z', b' ', ..]))
+        && time_context.parse_start(rest).is_some_and(|(_, length)| length == TIME_BYTES);
+    line.len() - rest.len() + if has_time { rest.len().min(TIME_BYTES + 1) } else { 0 }
 }
 
 /// Strips the `web-1  | ` of `docker compose logs`.

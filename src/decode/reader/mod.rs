@@ -444,9 +444,11 @@ impl LogReader {
         }
         self.add_fields(record);
         let text = record.text.as_bytes();
-        let start = if self.joiner.joins_traces() { line::compose_prefix_length(text, &self.time_context) } else { 0 };
+        let start = if self.joiner.joins_traces() { line::docker_prefix_length(text, &self.time_context) } else { 0 };
         if start > 0 {
-            is_timed = self.starts_record(&text[start..]);
+            // The timestamp may be the program's own.
+            is_timed = is_timed && line::service(text).is_none() && header::starts_with_level(&text[start..])
+                || self.starts_record(&text[start..]);
         }
         self.joiner.push(TextLine { entry, start, is_timed, output: None }, &mut self.ready);
     }

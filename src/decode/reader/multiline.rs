@@ -49,7 +49,7 @@ impl FromStr for MultilineMode {
 #[derive(Debug)]
 pub(super) struct TextLine {
     pub(super) entry: RecordAtLine,
-    /// The length of the prefix that Compose has added, which names a service.
+    /// The length of the prefix that Docker has added: a service of Compose, a timestamp, or both.
     pub(super) start: usize,
     /// Whether the line contains a timestamp.
     pub(super) is_timed: bool,
@@ -297,7 +297,11 @@ impl MultilineJoiner {
 
     /// An object in the message of an exception belongs to its trace. Another starts a record.
     fn push_first_member(&mut self, line: TextLine, out: &mut RecordOutputQueue) {
-        let is_apart = |opening: &mut TextLine| !self.is_in_message || starts_with_level(opening.bytes());
+        let has_exception = self.candidates.iter().any(|line| TraceLineKind::of(line.bytes()) == TraceLineKind::Header);
+        // After an error, a line that is only a bracket is its value. Other lines may come from anywhere in the program.
+        let is_value =
+            self.is_in_message && matches!(&self.candidates[..], [only] if only.bytes().trim_ascii().len() == 1);
+        let is_apart = |opening: &mut TextLine| !(has_exception || is_value) || starts_with_level(opening.bytes());
         if let Some(opening) = self.candidates.pop_if(is_apart) {
             self.begin(opening, StackTraceState::Plain, out);
         }

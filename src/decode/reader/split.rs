@@ -12,6 +12,9 @@ use super::wrapper::{self, WrapperDetectionError};
 use crate::encoding::TextDecoder;
 use crate::normalize::TextPairs;
 
+/// The most spaces after a bracket that starts a line of text, as in `[    1.5] usb`.
+const PADDING_MAX: usize = 16;
+
 /// How records are delimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordDelimiting {
@@ -65,6 +68,12 @@ pub(super) struct RecordSlice {
     pub(super) form: RecordDelimiting,
 }
 
+impl RecordSlice {
+    fn is_blank(&self) -> bool {
+        !self.is_truncated && self.bytes.trim_ascii().is_empty()
+    }
+}
+
 /// The splitter's position in an object that wraps a list of records.
 #[derive(Debug)]
 enum JsonWrapperPosition {
@@ -92,8 +101,10 @@ pub(super) struct RecordSplitter {
     /// The remaining text of a truncated JSON object, which is reread line by line, and its first line number.
     broken: (Bytes, usize),
     has_recovered: bool,
-    /// Whether the input is a single JSON array.
+    /// Whether the position is inside a JSON array.
     is_list: bool,
+    /// Whether text has followed an object. Its lines stay whole, and only a brace at the start of one begins the next object.
+    is_in_text: bool,
     is_end: bool,
     /// Whether a JSON object that wraps an array of records, as in a CloudWatch export, is split into those records.
     pub(super) unwraps: bool,
@@ -107,11 +118,7 @@ impl RecordSplitter {
 
     pub(super) fn feed(&mut self, piece: Bytes) {
         let piece = self.decoder.decode(piece, false);
-        self.fed = if self.form.is_none() && self.at < self.fed.len() {
-            [&self.fed[self.at..], &piece].concat().into()
-        } else {
-            piece
-        };
+        self.fed = if self.at < self.fed.len() { [&self.fed[self.at..], &piece].concat().into() } else { piece };
         self.at = 0;
     }
 
@@ -161,6 +168,9 @@ impl RecordSplitter {
                 RecordDelimiting::Lines => return self.next_line(),
                 RecordDelimiting::Objects => self.next_object()?,
             };
+            if piece.is_blank() {
+                continue;
+            }
             if !matches!(self.wrapper, Some(JsonWrapperPosition::Rest)) {
                 return Some(piece);
             }
@@ -212,7 +222,8 @@ impl RecordSplitter {
                 return None;
             }
             let piece = self.complete(bytes, RecordDelimiting::Lines);
-            if piece.is_truncated || !piece.bytes.trim_ascii().is_empty() {
+            // An object may follow a blank line.
+            if !piece.is_blank() || self.form == Some(RecordDelimiting::Objects) {
                 return Some(piece);
             }
         }
@@ -225,17 +236,22 @@ impl RecordSplitter {
                 // The last chunk of input ended inside a line of plain text between two JSON objects. Finish that line first.
                 return self.next_line();
             }
-            self.skip_between();
+            if !self.is_in_text {
+                self.skip_between()?;
+            }
             match self.fed.get(self.at) {
                 None => return None,
-                Some(b'{') => {}
+                Some(b'{') => self.is_in_text = false,
                 // The wrapping object's members after the array of records are read as a separate object.
                 Some(b']') if self.wrapper.is_some() => {
                     (self.wrapper, self.at) = (Some(JsonWrapperPosition::Rest), self.at + 1);
                     self.nesting.resume_object();
                     self.keep(b"{");
                 }
-                Some(_) => return self.next_line(),
+                Some(_) => {
+                    self.is_in_text = self.format == InputFormat::Auto && !self.is_list;
+                    return self.next_line();
+                }
             }
         }
         let mut at = self.at;
@@ -287,16 +303,25 @@ impl RecordSplitter {
         None
     }
 
-    /// Skips whitespace and punctuation between objects. Blank lines are not records, and an object may follow them.
-    fn skip_between(&mut self) {
+    /// Skips whitespace and punctuation between objects. Returns `None` if more input must show whether a bracket opens a list or a text.
+    fn skip_between(&mut self) -> Option<()> {
         // After a truncated object the lines may be plain text, so keep their brackets.
-        let signs: &[u8] = if self.wrapper.is_some() || self.has_recovered && !self.is_list { b"," } else { b",[]" };
-        let is_between = |byte: &&u8| byte.is_ascii_whitespace() || signs.contains(byte);
-        while let Some(byte) = self.fed.get(self.at).filter(is_between) {
-            self.line += usize::from(*byte == b'\n');
+        let has_lists = self.wrapper.is_none() && (self.is_list || !self.has_recovered);
+        loop {
+            match &self.fed[self.at..] {
+                [b'[', rest @ ..] if has_lists => match rest.iter().take(PADDING_MAX).find(|byte| **byte != b' ') {
+                    None if rest.len() < PADDING_MAX && !self.is_end => return None,
+                    None | Some(b'{' | b'[' | b']' | b'\t' | b'\r' | b'\n') => self.is_list = true,
+                    Some(_) => break,
+                },
+                [b']', ..] if has_lists => self.is_list = false,
+                [byte, ..] if byte.is_ascii_whitespace() || *byte == b',' => self.line += usize::from(*byte == b'\n'),
+                _ => break,
+            }
             self.at += 1;
         }
         self.start_line = self.line;
+        Some(())
     }
 
     fn take(&mut self, length: usize) -> Bytes {

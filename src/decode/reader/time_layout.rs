@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use millpond_base::time::{DateOrder, ParsedTime};
 
 use super::RecordAtLine;
-use super::header::{names_process, resembles_timestamp, starts_with_level};
+use super::header::{is_syslog, names_process, resembles_timestamp, starts_with_level};
 use super::line::service;
 use super::trace::TraceLineKind;
 use super::unix_time::DAY_NANOS;
@@ -243,7 +243,8 @@ impl TimeLayout {
             place == TimePlace::FirstCell || self.is_in_message && line.first().is_some_and(u8::is_ascii_digit);
         previous.saturating_sub(time) > DAY_NANOS
             && service(line).is_none()
-            && (self.is_announced || may_be_row && self.with_level == self.standard + self.inner && !has_level(line))
+            && (self.is_announced && !is_syslog(line)
+                || may_be_row && self.with_level == self.standard + self.inner && !has_level(line))
     }
 }
 

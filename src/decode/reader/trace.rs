@@ -127,14 +127,20 @@ pub(super) fn opens_object(line: &[u8]) -> bool {
     let count = |brackets: &[u8]| line.iter().filter(|byte| brackets.contains(byte)).count();
     match line.trim_ascii_end() {
         [.., b'(' | b'[' | b'{'] => true,
-        [.., b',' | b'\''] => count(b"([{") > count(b")]}"),
+        [.., b',' | b'\'' | b'"'] => count(b"([{") > count(b")]}"),
         _ => false,
     }
 }
 
 /// Returns true for a member or a closing bracket. Some loggers indent each record, to pad its level.
 pub(super) fn continues_object(line: &[u8]) -> bool {
-    matches!(line, [b' ' | b'\t' | b')' | b']' | b'}', ..]) && !starts_with_level(line.trim_ascii_start())
+    let is_member = || {
+        let mut words = line.trim_ascii().split(|byte| *byte == b' ');
+        words.next().is_some_and(|key| key.ends_with(b":"))
+            && (words.count() == 1 || line.trim_ascii_end().last().is_some_and(|last| b",'[{".contains(last)))
+    };
+    matches!(line, [b' ' | b'\t' | b')' | b']' | b'}', ..])
+        && (!starts_with_level(line.trim_ascii_start()) || is_member())
 }
 
 impl TraceLineKind {

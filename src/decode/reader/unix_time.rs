@@ -1,12 +1,14 @@
 //! Finds Unix times in text lines. Ten bare digits could be any number, so each form needs more evidence than that.
 
-use millpond_base::time::{ParsedTime, TimestampDefaults, days_since_epoch, to_nanos};
+use millpond_base::time::{DateOrder, ParsedTime, TimestampDefaults, days_since_epoch, to_nanos};
 
 use super::header::HEADER_BYTES;
 use super::time_layout::TimePlace;
 use crate::normalize::time_of_value;
 
 pub(super) const DAY_NANOS: i64 = 86_400_000_000_000;
+/// The offsets of time zones are multiples of a quarter of an hour.
+const ZONE_STEP_NANOS: u64 = 900_000_000_000;
 /// The TAI64 label that daemontools gives to the start of 1970.
 const TAI64_EPOCH: i64 = (1 << 62) + 10;
 
@@ -58,6 +60,13 @@ pub(super) fn unmistakable(text: &[u8], time_context: &TimestampDefaults) -> Opt
             let days = days_since_epoch(part(0, 4)?, part(5, 2)?, part(8, 2)?)?;
             let nanos = number(text, time_context).filter(|nanos| days.abs_diff(nanos / DAY_NANOS) <= 1)?;
             Some(nanos + fraction_of_second(nanos, rest).unwrap_or(0))
+        }
+        // Portsentry's local date lacks its zone, which the difference must be.
+        (b' ', (0, [b'-', b' ', date @ ..])) => {
+            let local = time_context.parse_start(date)?.0.in_order(Some(DateOrder::MonthFirst))?;
+            let is_zone =
+                |difference: u64| difference < DAY_NANOS.unsigned_abs() && difference.is_multiple_of(ZONE_STEP_NANOS);
+            number(text, time_context).filter(|nanos| is_zone(nanos.abs_diff(local)))
         }
         _ => None,
     };

@@ -32,6 +32,7 @@ fn timestamps_of_less_common_programs_are_detected() {
         "Dez 21 20:00:00 web x",
         "::1 - - [21/déc./2026:21:00:00 +0100] x",
         "L 12/21/2026 - 20:00:00: x",
+        "1797883200 - 12/21/2026 22:00:00 Host: x",
         "[PST Dec 21 12:00:00] x",
         "[22-Dec-2026 04:00:00 PRC] PHP Warning: x",
         "\x1b[32mDec 21 \x1b[0m\x1b[33m20:00:00\x1b[0m x",
@@ -196,10 +197,37 @@ fn a_trace_behind_the_prefix_of_compose_is_one_record() {
 }
 
 #[test]
+fn a_trace_or_an_object_behind_the_timestamps_of_docker_is_one_record() {
+    let records = ["start", "login {\n  a: [\n    1\n  ]\n}", "Error: x\n    at f (/a.js:1:2)", "INFO a", "end"];
+    let timed =
+        |text: &str| text.lines().map(|line| format!("2026-12-21T20:00:00.000000000Z {line}")).collect::<Vec<_>>();
+    assert_records_round_trip(&records.map(|text| timed(text).join("\n")).each_ref().map(String::as_str));
+    assert_records_round_trip(&["2026-12-21T20:00:00.000000000Z ERROR x\nmore\na.Bad: x\n\tat a.B.c(B.java:1)"]);
+}
+
+#[test]
+fn text_after_a_leading_object_or_list_stays_whole() {
+    let (object, trace) = ("{\n  \"msg\": \"a\"\n}", "Error: x\n    at f (/a.js:1:2)");
+    let texts = ["[ 1.5] b", "login {\n  \"c\": [\n    {\n      \"d\": 1\n    }\n  ]\n}", "[INFO] e", trace];
+    for start in [object.to_owned(), format!("[{object}]"), format!("{object}\n[ ]")] {
+        let text = format!("{start}\n{}\n \n{object}\n[\n{object}\n]", texts.join("\n"));
+        for piece in 1..20 {
+            let reader = LogReader::of_file(InputFormat::Auto, time_context(), LogFileOptions::default());
+            let found = read_with(reader, text.as_bytes(), piece).into_iter().map(|read| read.unwrap().record.text);
+            assert_eq!(
+                found.collect::<Vec<_>>(),
+                [&["a"], &texts[..], &["a", "a"]].concat().into_iter().map(Into::into).collect::<Vec<_>>()
+            );
+        }
+    }
+}
+
+#[test]
 fn an_old_row_that_a_message_prints_keeps_the_time_of_that_message() {
     assert_eq!(after_timed_line("2019-05-01 10:00:00,alice,3"), (0, 1));
     assert_eq!(after_timed_line("2026-12-21 20:00:00 ERROR output:\n2019-05-01 10:00:00 ERROR x\nexit 1"), (0, 1));
     assert_eq!(after_timed_line("db | 2026-12-21T20:00:00Z ready on:\nweb | 2026-12-11T20:00:00Z x"), (-864_000, 0));
+    assert_eq!(after_timed_line("Dec 21 20:00:00 web a[9]: failed:\nDec 11 20:00:00 web a[9]: x"), (-864_000, 0));
     assert_eq!(after_timed_line("more\nDec 11 20:00:00 web sshd[9]: x"), (-864_000, 0));
     for title in ["day user", "2026-12-21 20:00:00 INFO rows:"] {
         assert_eq!(after_timed_line(&format!("{title}\n2019-05-01 10:00:00 ann\n2019-05-02 10:00:00 bob")), (0, 2));
@@ -337,6 +365,8 @@ fn an_object_that_is_printed_over_several_lines_is_one_record_and_no_error() {
         "2026-12-21 20:00:00 INFO got [\n  {\n    \"a\": 1\n  }\n] [\n  2\n]",
         "{'token': {'a': 1,\n           'b': 2}}",
         "got [\n  {}\n]",
+        "env {\n  A: 1,\n  DEBUG: 'a b',\n  ERROR: 1\n}",
+        "got {'a': \"can't \"\n      'b'}",
         "Login(\n    \"a\",\n)",
         "$VAR1 = {\n          'a' => 1\n        };",
     ] {
@@ -352,6 +382,8 @@ fn an_object_that_is_printed_over_several_lines_is_one_record_and_no_error() {
     ]);
     assert_records_round_trip(&["cut {\n  a: 1", "TypeError: x\n    at f (/a.js:1:2)", "x"]);
     assert_records_round_trip(&["/a.js:1\n  f(\n  ^\n\nTypeError: x\n    at f (/a.js:1:2)", "x"]);
+    assert_records_round_trip(&["2026-12-21 20:00:00 ERROR x", "GET /health", "order {\n  a: 1\n}"]);
+    assert_records_round_trip(&["2026-12-21 20:00:00 ERROR x", "order {\n  a: 1\n}"]);
     assert_records_round_trip(&[" INFO got {", " INFO next", " WARN got [\n  1", " INFO last"]);
 }
 
