@@ -133,6 +133,8 @@ pub struct LogReader {
     joiner: MultilineJoiner,
     /// The most recent timestamp of a text line, or a later one of an object. Lines without a timestamp inherit it.
     last: ParsedTime,
+    /// Whether the last text line had no prefix that could be Docker's.
+    is_bare: bool,
     /// `None` for a request body, whose lines may come from many files.
     layout: Option<TimeLayout>,
     batches: Option<BatchReader>,
@@ -151,6 +153,7 @@ impl LogReader {
             parts: PartialContainerLines::default(),
             joiner: MultilineJoiner::new(MultilineMode::Off),
             last: ParsedTime::Absent,
+            is_bare: false,
             layout: None,
             batches: None,
             ready: VecDeque::new(),
@@ -444,11 +447,17 @@ impl LogReader {
         }
         self.add_fields(record);
         let text = record.text.as_bytes();
-        let start = if self.joiner.joins_traces() { line::docker_prefix_length(text, &self.time_context) } else { 0 };
+        let mut start =
+            if self.joiner.joins_traces() { line::docker_prefix_length(text, &self.time_context) } else { 0 };
+        let (rest, follows_bare_line) = (&text[start..], std::mem::replace(&mut self.is_bare, start == 0));
         if start > 0 {
-            // The timestamp may be the program's own.
-            is_timed = is_timed && line::service(text).is_none() && header::starts_with_level(&text[start..])
-                || self.starts_record(&text[start..]);
+            // The timestamp may be the program's own. Docker's is on every line.
+            let has_level = || header::starts_with_level(rest.trim_ascii_start()) && !trace::continues_object(rest);
+            if is_timed && line::service(text).is_none() && (follows_bare_line || has_level()) {
+                start = text.len() - rest.trim_ascii_start().len();
+            } else {
+                is_timed = self.starts_record(rest);
+            }
         }
         self.joiner.push(TextLine { entry, start, is_timed, output: None }, &mut self.ready);
     }

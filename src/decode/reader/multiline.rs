@@ -107,6 +107,9 @@ pub(super) struct MultilineJoiner {
     /// Whether the lines held back as a possible start of a stack trace are a multi-line message, which any line without a log level
     /// continues.
     is_in_message: bool,
+    /// Whether those lines have an object, which is a record of its own unless a trace follows, and whether they end inside it.
+    holds_object: bool,
+    is_in_held_object: bool,
     /// Lines from the container's other output stream, deferred until the trace ends.
     deferred: Vec<TextLine>,
 }
@@ -128,7 +131,7 @@ impl MultilineJoiner {
         let is_open = self.first.as_ref().is_some_and(|first| first.output.is_none());
         let is_member = || {
             line.first().is_some_and(u8::is_ascii_whitespace)
-                && (self.state == StackTraceState::Object || self.is_object_opened())
+                && (self.state == StackTraceState::Object || self.is_in_held_object || self.is_object_opened())
         };
         is_open && matches!(&self.mode, MultilineMode::Start(start) if !start.is_match(line))
             || self.joins_traces() && is_member()
@@ -189,8 +192,10 @@ impl MultilineJoiner {
             );
         }
         let shape = TraceLineKind::of(bytes);
+        let is_held = std::mem::take(&mut self.is_in_held_object);
         match (self.state, shape) {
             _ if !continues_object(bytes) => self.push_untimed(line, shape, out),
+            _ if is_held => self.hold_member(line, out),
             (StackTraceState::Object, _) if self.has_only_blank_candidates() => {
                 let is_open = bytes.first().is_some_and(u8::is_ascii_whitespace) || opens_object(bytes);
                 self.confirm(line, if is_open { StackTraceState::Object } else { StackTraceState::Plain }, out)
@@ -301,11 +306,25 @@ impl MultilineJoiner {
         // After an error, a line that is only a bracket is its value. Other lines may come from anywhere in the program.
         let is_value =
             self.is_in_message && matches!(&self.candidates[..], [only] if only.bytes().trim_ascii().len() == 1);
+        let may_precede_trace = self.is_in_message && self.is_timed() && !(has_exception || is_value);
+        if may_precede_trace && self.candidates.last().is_some_and(|opening| !starts_with_level(opening.bytes())) {
+            return self.hold_member(line, out);
+        }
         let is_apart = |opening: &mut TextLine| !(has_exception || is_value) || starts_with_level(opening.bytes());
         if let Some(opening) = self.candidates.pop_if(is_apart) {
             self.begin(opening, StackTraceState::Plain, out);
         }
         self.start_trace(line, StackTraceState::Object, out);
+    }
+
+    fn hold_member(&mut self, line: TextLine, out: &mut RecordOutputQueue) {
+        self.holds_object = true;
+        self.is_in_held_object =
+            line.bytes().first().is_some_and(u8::is_ascii_whitespace) || opens_object(line.bytes());
+        self.candidates.push(line);
+        if self.candidates.len() >= CANDIDATES_MAX {
+            self.end_record(out);
+        }
     }
 
     fn has_only_blank_candidates(&self) -> bool {
@@ -374,6 +393,7 @@ impl MultilineJoiner {
 
     /// Appends `line` to the record being assembled, after the lines that were held back as a possible start of its stack trace.
     fn confirm(&mut self, line: TextLine, state: StackTraceState, out: &mut RecordOutputQueue) {
+        (self.holds_object, self.is_in_held_object) = (false, false);
         for line in std::mem::take(&mut self.candidates).into_iter().chain([line]) {
             self.append(line, state, out);
         }
@@ -410,20 +430,24 @@ impl MultilineJoiner {
         if level == LogSeverity::Unknown && is_trace { LogSeverity::Error } else { level }
     }
 
-    /// Emits the record being assembled. Lines held back as a possible start of a stack trace each become a separate record.
+    /// Emits the record being assembled. Lines held back as a possible start of a stack trace are records of their own.
     fn end_record(&mut self, out: &mut RecordOutputQueue) {
         if let Some(mut first) = self.first.take() {
             if !self.joined.is_empty() {
+                // Behind a prefix, a later detection would take a member such as `error:` for the level.
                 if first.entry.record.level.is_none() {
-                    first.entry.record.level =
-                        Some(self.level_of(&first, self.state)).filter(|level| *level != LogSeverity::Unknown);
+                    first.entry.record.level = Some(self.level_of(&first, self.state))
+                        .filter(|level| *level != LogSeverity::Unknown || first.start > 0);
                 }
                 first.entry.record.text = std::mem::take(&mut self.joined).into();
             }
             out.push_back(Ok(first.entry));
         }
         self.state = StackTraceState::Plain;
-        if !self.candidates.is_empty() {
+        if std::mem::take(&mut self.holds_object) {
+            (self.is_in_held_object, self.is_in_message) = (false, false);
+            std::mem::take(&mut self.candidates).into_iter().for_each(|line| self.push_to_trace(line, out));
+        } else if !self.candidates.is_empty() {
             out.extend(self.candidates.drain(..).map(|line| Ok(line.entry)));
         }
     }

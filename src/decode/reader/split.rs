@@ -32,12 +32,7 @@ impl RecordDelimiting {
         if format == InputFormat::Text {
             return Some(Self::Lines);
         }
-        // Node and Python print objects that are not JSON, and those lines must keep their indentation.
-        let by_first_key = |members: &[u8]| match members.trim_ascii_start().first() {
-            None if !is_end && members.len() <= READ_BYTES_MAX => None,
-            Some(b'a'..=b'z' | b'A'..=b'Z' | b'_' | b'\'') if format == InputFormat::Auto => Some(Self::Lines),
-            _ => Some(Self::Objects),
-        };
+        let by_first_key = |members| Self::by_first_key(members, format, is_end);
         match first {
             b'[' => match text[1..].trim_ascii_start() {
                 [b'{', members @ ..] => by_first_key(members),
@@ -53,6 +48,15 @@ impl RecordDelimiting {
                 _ => Some(Self::Lines),
             },
             _ => Some(Self::Lines),
+        }
+    }
+
+    /// Node and Python print objects that are not JSON, and those lines must keep their indentation.
+    fn by_first_key(members: &[u8], format: InputFormat, is_end: bool) -> Option<Self> {
+        match members.trim_ascii_start().first() {
+            None if !is_end && members.len() <= READ_BYTES_MAX => None,
+            Some(b'a'..=b'z' | b'A'..=b'Z' | b'_' | b'\'') if format == InputFormat::Auto => Some(Self::Lines),
+            _ => Some(Self::Objects),
         }
     }
 }
@@ -241,7 +245,13 @@ impl RecordSplitter {
             }
             match self.fed.get(self.at) {
                 None => return None,
-                Some(b'{') => self.is_in_text = false,
+                Some(b'{')
+                    if self.is_list
+                        || RecordDelimiting::by_first_key(&self.fed[self.at + 1..], self.format, self.is_end)?
+                            == RecordDelimiting::Objects =>
+                {
+                    self.is_in_text = false
+                }
                 // The wrapping object's members after the array of records are read as a separate object.
                 Some(b']') if self.wrapper.is_some() => {
                     (self.wrapper, self.at) = (Some(JsonWrapperPosition::Rest), self.at + 1);

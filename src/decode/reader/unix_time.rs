@@ -49,8 +49,12 @@ pub(super) fn at_start(text: &[u8], time_context: &TimestampDefaults) -> Option<
     Some((ParsedTime::At(nanos), place))
 }
 
-/// Parses a Unix time that has microseconds, as in `strace -ttt`, or that is followed by its own date in some zone.
+/// Parses a Unix time that has microseconds, as in `strace -ttt`, or that is followed by its own date in some zone. Redis writes one
+/// while it handles a signal.
 pub(super) fn unmistakable(text: &[u8], time_context: &TimestampDefaults) -> Option<ParsedTime> {
+    if let Some(seconds) = split_digits(text).1.strip_prefix(b":signal-handler (") {
+        return number(seconds, time_context).map(ParsedTime::At);
+    }
     let (10, [mark, rest @ ..]) = split_digits(text) else { return None };
     let part = |at: usize, digits: usize| integer(rest.get(at..at + digits)?, 10);
     let nanos = match (mark, split_digits(rest)) {
@@ -63,7 +67,8 @@ pub(super) fn unmistakable(text: &[u8], time_context: &TimestampDefaults) -> Opt
         }
         // Portsentry's local date lacks its zone, which the difference must be.
         (b' ', (0, [b'-', b' ', date @ ..])) => {
-            let local = time_context.parse_start(date)?.0.in_order(Some(DateOrder::MonthFirst))?;
+            let tomorrow = TimestampDefaults::utc(time_context.now.saturating_add(DAY_NANOS));
+            let local = tomorrow.parse_start(date)?.0.in_order(Some(DateOrder::MonthFirst))?;
             let is_zone =
                 |difference: u64| difference < DAY_NANOS.unsigned_abs() && difference.is_multiple_of(ZONE_STEP_NANOS);
             number(text, time_context).filter(|nanos| is_zone(nanos.abs_diff(local)))

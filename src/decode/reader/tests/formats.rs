@@ -33,6 +33,7 @@ fn timestamps_of_less_common_programs_are_detected() {
         "::1 - - [21/déc./2026:21:00:00 +0100] x",
         "L 12/21/2026 - 20:00:00: x",
         "1797883200 - 12/21/2026 22:00:00 Host: x",
+        "redis-1  | 1:signal-handler (1797883200) x",
         "[PST Dec 21 12:00:00] x",
         "[22-Dec-2026 04:00:00 PRC] PHP Warning: x",
         "\x1b[32mDec 21 \x1b[0m\x1b[33m20:00:00\x1b[0m x",
@@ -206,9 +207,41 @@ fn a_trace_or_an_object_behind_the_timestamps_of_docker_is_one_record() {
 }
 
 #[test]
+fn a_programs_own_timestamps_with_nine_digits_start_records() {
+    let traceback = "ERROR x\nTraceback (most recent call last):\n  File \"a.py\", line 1, in f\nValueError: x";
+    let records = [" INFO start", traceback, " INFO a", " WARN b", traceback, "GET /health 200", "[main] INFO c"];
+    assert_records_round_trip(
+        &records.map(|text| format!("2026-12-21T20:00:00.000000000Z {text}")).each_ref().map(String::as_str),
+    );
+}
+
+#[test]
+fn an_object_after_an_error_belongs_to_it_only_if_a_trace_follows() {
+    let (error, next) = ("2026-12-21 20:00:00 ERROR call failed", "2026-12-21 20:00:01 INFO next");
+    let long = format!("config {{\n{}}}", "  a: 1,\n".repeat(100));
+    for object in ["Body: {\n  \"id\": [\n    {\"a\": 1}\n  ]\n}", "{'id': 1,\n 'items': ['a',\n           'b']}"] {
+        for trace in [
+            "a.Bad: x\n\tat a.B.c(B.java:1)",
+            "Traceback (most recent call last):\n  File \"a.py\", line 1\nValueError: x",
+        ] {
+            assert_records_round_trip(&[&format!("{error}\nRequest: POST /pay\n{object}\n{trace}"), next]);
+        }
+        assert_records_round_trip(&[error, "retrying", object, "done", object, &long, next]);
+    }
+}
+
+#[test]
 fn text_after_a_leading_object_or_list_stays_whole() {
     let (object, trace) = ("{\n  \"msg\": \"a\"\n}", "Error: x\n    at f (/a.js:1:2)");
-    let texts = ["[ 1.5] b", "login {\n  \"c\": [\n    {\n      \"d\": 1\n    }\n  ]\n}", "[INFO] e", trace];
+    let texts = [
+        "[ 1.5] b",
+        "login {\n  \"c\": [\n    {\n      \"d\": 1\n    }\n  ]\n}",
+        "[INFO] e",
+        "{'a': 1,\n 'b': 'c '\n      'd'}",
+        "{\n  id: 1\n}",
+        "{x} y",
+        trace,
+    ];
     for start in [object.to_owned(), format!("[{object}]"), format!("{object}\n[ ]")] {
         let text = format!("{start}\n{}\n \n{object}\n[\n{object}\n]", texts.join("\n"));
         for piece in 1..20 {
