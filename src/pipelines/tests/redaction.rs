@@ -356,11 +356,6 @@ fn a_secret_in_a_list_or_in_the_debug_output_of_a_program_is_replaced_whole() {
             &(0..10_000).map(|n| format!("password=({n} ")).collect::<String>(),
             &format!("{}password=#", "password=# ".repeat(16)),
         ),
-        ("{'Authorization': 'Bearer '\n   \"it's \"\n   'b',\n 'x': 1}", "{'Authorization': '#',\n 'x': 1}"),
-        ("{\n  password: 'a\\n' +\n    'b',\n  x: 'y'\n}", "{\n  password: '#',\n  x: 'y'\n}"),
-        (r#"{"m":"{'password': 'a '\n    'b'}"}"#, r#"{"m":"{'password': '#'}"}"#),
-        ("'password': 'a'\n 'x': 'y' --password 'a' 'b'", "'password': '#'\n 'x': 'y' --password '#' 'b'"),
-        ("{ password: [ \x1b[32m'a'\x1b[39m ], x: 1 }", "{ password: #, x: 1 }"),
         ("Cookie: {a=1}; sid=b", "Cookie: #"),
         ("password=Ab(c=d)ef x", "password=# x"),
         (
@@ -387,6 +382,24 @@ fn a_secret_in_a_list_or_in_the_debug_output_of_a_program_is_replaced_whole() {
         ("?next=bob%2540example.com&x", "?next=#&x"),
         ("password=[a x=1", "password=# x=1"),
         (r#"{"m":"password=b"}"#, r#"{"m":"password=#"}"#),
+    ] {
+        assert_eq!(redacted(&pipeline(ALL), line), expected);
+    }
+}
+
+#[test]
+fn a_secret_that_is_printed_over_several_lines_is_replaced_whole() {
+    for (line, expected) in [
+        ("{'Authorization': 'Bearer '\n   \"it's \"\n   'b',\n 'x': 1}", "{'Authorization': '#',\n 'x': 1}"),
+        ("{\n  password: 'a\\n' +\n    'b',\n  x: 'y'\n}", "{\n  password: '#',\n  x: 'y'\n}"),
+        (r#"{"m":"{'password': 'a '\n    'b'}"}"#, r#"{"m":"{'password': '#'}"}"#),
+        ("'password': 'a'\n 'x': 'y' --password 'a' 'b'", "'password': '#'\n 'x': 'y' --password '#' 'b'"),
+        ("{ password: [ \x1b[32m'a'\x1b[39m ], x: 1 }", "{ password: #, x: 1 }"),
+        ("w-1  | {'password': 'a '\nw-1  |              'b'}", "w-1  | {'password': '#'}"),
+        ("{'password': 'a '\n2026-12-21T20:00:00.000000000Z    'b'}", "{'password': '#'}"),
+        ("password: `a\\n` +\n  'b' +\n  `c`,", "password: `#`,"),
+        ("password: \x1b[32m'a'\x1b[39m +\n  \x1b[32m'b'\x1b[39m,", "password: \x1b[32m'#'\x1b[39m,"),
+        ("[('password',\n  'a '\n  'b')]", "[('password',\n  '#')]"),
     ] {
         assert_eq!(redacted(&pipeline(ALL), line), expected);
     }

@@ -108,6 +108,9 @@ pub(super) fn value_after(text: &[u8], key: Range<usize>, strays: &mut usize) ->
     let spaces: &[&[u8]] = if separator == b"=" && spaced == closed { &[] } else { &[b" ", b"\t"] };
     let start = skip(text, spaced + separator.len(), spaces);
     let start = after_wrapper(text, start);
+    if text.get(start) == Some(&b'`') && continues_literal(text, end_of_quoted(text, start + 1, b"`") + 1).is_some() {
+        return Some(start + 1..end_of_literals(text, start + 1, 1));
+    }
     if let Some(value) = in_paired_quotes(text, start).or_else(|| in_doubled_quotes(text, name_end, start)) {
         return Some(value);
     }
@@ -234,7 +237,7 @@ fn in_doubled_quotes(text: &[u8], name_end: usize, at: usize) -> Option<Range<us
 
 /// Returns the element after a comma in a list, unless it is the next flag or the key of an object.
 fn next_element(text: &[u8], at: usize) -> Option<Range<usize>> {
-    let quote = after_wrapper(text, skip(text, at, &[b" ", b"\t", b"\r", b"\n"]));
+    let quote = after_wrapper(text, skip(text, after_line_break(text, at).unwrap_or(at), &[b" ", b"\t", b"\r", b"\n"]));
     let length = prefix_length(&text[quote..], &[DOUBLED_QUOTE]).or_else(|| prefix_length(&text[quote..], &QUOTES));
     let start = Some(quote + length.unwrap_or(0)).filter(|start| !text[*start..].starts_with(b"--"))?;
     if start == quote {
@@ -243,7 +246,7 @@ fn next_element(text: &[u8], at: usize) -> Option<Range<usize>> {
         let end = (start..text.len().min(start + SEARCHED_BYTES_MAX)).find(is_end)?;
         return b",]".contains(&text[end]).then_some(start..end);
     }
-    let end = end_of_quoted(text, start, &text[quote..start]);
+    let end = end_of_literals(text, start, start - quote);
     (end < text.len() && text.get(end + start - quote) != Some(&b':')).then_some(start..end)
 }
 
@@ -267,14 +270,32 @@ fn end_of_literals(text: &[u8], mut start: usize, mut quote: usize) -> usize {
         if let Some(last) = last.filter(|_| text.get(closed) == Some(&b':')) {
             return last;
         }
-        let joined = skip(text, closed, &[b" +"]);
-        let Some(line) = prefix_length(&text[joined..], &[b"\n", b"\r\n", br"\n"]).map(|length| joined + length) else {
-            return end;
-        };
-        let next = after_wrapper(text, line + run_length(&text[line..], |byte| *byte == b' '));
-        let Some(length) = prefix_length(&text[next..], &QUOTES).filter(|_| next > line) else { return end };
-        (last, start, quote) = (Some(end), next + length, length);
+        let Some(next) = continues_literal(text, closed) else { return end };
+        (last, start, quote) = (Some(end), next.end, next.len());
     }
+}
+
+/// Returns the opening quote of a string that starts an indented line after one that was closed at `closed`.
+fn continues_literal(text: &[u8], closed: usize) -> Option<Range<usize>> {
+    let joined = skip(text, text.len().min(closed), &[b" +"]);
+    let line = after_line_break(text, joined)?;
+    let next = after_wrapper(text, skip(text, line + run_length(&text[line..], |byte| *byte == b' '), &[]));
+    let length = prefix_length(&text[next..], &QUOTES).or_else(|| prefix_length(&text[next..], &[b"`"]))?;
+    (text.get(line) == Some(&b' ')).then_some(next..next + length)
+}
+
+/// Skips a line break and what Docker has put before the next line: the service of Compose, and a timestamp.
+fn after_line_break(text: &[u8], at: usize) -> Option<usize> {
+    const TIME_BYTES: usize = "2026-12-21T20:00:00.000000000Z ".len();
+    let mut line = at + prefix_length(&text[at..], &[b"\n", b"\r\n", br"\n"])?;
+    let name = skip(text, line, &[]);
+    let bar = skip(text, name + run_length(&text[name..], is_in_name), &[b" "]);
+    if text.get(name).is_some_and(is_in_name) && text.get(bar) == Some(&b'|') {
+        line = skip(text, bar + 1, &[]);
+        line = skip(text, line + usize::from(text.get(line) == Some(&b' ')), &[]);
+    }
+    let has_time = matches!(text.get(line..line + TIME_BYTES), Some([b'0'..=b'9', _, _, _, b'-', .., b'Z', b' ']));
+    Some(line + if has_time { TIME_BYTES } else { 0 })
 }
 
 pub(super) fn end_of_quoted(text: &[u8], mut at: usize, quote: &[u8]) -> usize {
