@@ -35,7 +35,6 @@ const BASE: &[Rule] = &[
     ("text", ""),
     ("units", ""),
     ("versioned", ""),
-    ("access", "class id limits matcher text"),
     ("time", "limits"),
     ("words", ""),
     ("deletion", "id limits matcher time"),
@@ -45,6 +44,7 @@ const BASE: &[Rule] = &[
     ("memory", "limits"),
     ("compaction", "entry id limits"),
     ("retention", "entry id limits matcher mutant time"),
+    ("access", "class id label limits matcher retention text"),
     ("routing", "id label limits record"),
 ];
 
@@ -77,10 +77,11 @@ const NODE: &[Rule] = &[
     ("listeners::metrics", "runtime::metrics"),
     ("runtime::supervision", "runtime::clock runtime::metrics runtime::timestamp"),
     ("listeners::port", "ingest::streams::handshake ingest::streams::heartbeat runtime::clock"),
+    ("runtime::tenant_slots", "runtime::supervision"),
     ("runtime::env", "runtime::clock runtime::supervision"),
     ("security::issuers", "runtime::supervision"),
     ("peers::links", "runtime::env runtime::metrics runtime::supervision"),
-    ("runtime::host", "runtime::clock runtime::env"),
+    ("runtime::host", "runtime::clock runtime::env runtime::tenant_slots"),
     ("security::tls", "runtime::env runtime::metrics runtime::supervision runtime::timestamp"),
     ("boot::preflight", "runtime::host security::issuers security::secrets security::tls"),
     ("context::messages", "peers::links runtime::supervision shards::state_machine"),
@@ -92,7 +93,7 @@ const NODE: &[Rule] = &[
     (
         "context",
         "context::messages context::state peers::links runtime::env runtime::metrics runtime::supervision \
-         shards::wal_writer tier",
+         runtime::tenant_slots shards::wal_writer tier",
     ),
     ("boot::reload", "boot::preflight context runtime::host runtime::metrics security::issuers"),
     (
@@ -112,8 +113,11 @@ const NODE: &[Rule] = &[
          runtime::supervision shards tier",
     ),
     ("security::audit", "context::state ingest runtime::env runtime::metrics runtime::supervision"),
-    ("alerts", "context ingest metadata peers::call query runtime::env runtime::metrics runtime::supervision"),
-    ("http::error", "query security::audit"),
+    (
+        "alerts",
+        "context ingest metadata peers::call query runtime::env runtime::metrics runtime::supervision runtime::tenant_slots",
+    ),
+    ("http::error", "context query security::audit"),
     ("kafka", "context context::messages metadata peers::call query runtime::metrics runtime::supervision"),
     (
         "maintenance",
@@ -132,7 +136,8 @@ const NODE: &[Rule] = &[
     ("status", "context maintenance metadata peers::call runtime::supervision"),
     (
         "deletes",
-        "backup context context::messages context::state maintenance metadata shards::state_machine shards::wal_writer tier",
+        "alerts backup context context::messages context::state maintenance metadata shards::state_machine \
+         shards::wal_writer tier",
     ),
     ("http::route_table", "http::common http::error"),
     ("ingest::streams", "context http::error ingest ingest::handler listeners::warnings runtime::env"),

@@ -127,6 +127,7 @@ GET read /api/v1/consumer-group?name=a
 GET read /loki/api/v1/rules
 GET read /api/prom/rules/a/b
 POST rules /loki/api/v1/rules/a
+PUT rules /loki/api/v1/rules/a
 POST rules /api/prom/rules/a
 DELETE rules /loki/api/v1/rules/a
 DELETE rules /api/prom/rules/a/b
@@ -162,6 +163,7 @@ GET operate /api/v1/config/check
 POST operate /api/v1/config/reload
 GET operate /api/v1/tenants
 POST admin /api/v1/tenants
+GET operate /api/v1/quota
 GET admin /api/v1/tokens
 POST admin /api/v1/tokens
 POST admin /api/v1/tokens/nobody/revoke

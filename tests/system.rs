@@ -47,6 +47,7 @@ mod split_reads;
 mod stopped_node;
 mod store;
 mod stream_limit;
+mod tenants;
 mod terminal;
 mod tier;
 mod upgrade;

@@ -1,8 +1,8 @@
-//! `/api/v1/tokens`, `/api/v1/tenants` and `/api/v1/whoami`.
+//! `/api/v1/tokens`, `/api/v1/tenants`, `/api/v1/quota` and `/api/v1/whoami`.
 
 use std::collections::BTreeSet;
 
-use millpond_base::access::{Role, TenantLimits};
+use millpond_base::access::{Role, TenantLimits, Usage};
 use serde::{Deserialize, Serialize};
 
 /// The body of `POST /api/v1/tokens`, which creates a token.
@@ -47,4 +47,22 @@ pub struct SetTenantLimitsRequest {
     pub tenant: String,
     /// `None` resets the tenant to the default limits.
     pub limits: Option<TenantLimits>,
+}
+
+pub const QUOTA_PATH: &str = "/api/v1/quota";
+
+/// The response of `GET /api/v1/quota`: what one tenant has stored.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct QuotaReport {
+    pub tenant: String,
+    pub kinds: Vec<KindQuotaReport>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct KindQuotaReport {
+    pub kind: String,
+    pub used: Usage,
+    pub quota: Usage,
+    /// The quota, or what the other tenants leave if that is less.
+    pub limit: Usage,
 }

@@ -112,7 +112,7 @@ impl SimReceivers {
             Fate::Unreachable => failure("it cannot be reached"),
             Fate::Refused { status, retry_after } => {
                 self.observed.saw("notification refused");
-                Ok(ReceiverResponse { status, retry_after, text: String::new() })
+                Ok(ReceiverResponse { status, retry_after })
             }
             Fate::Unanswered { arrives_after, is_endless } => {
                 self.accept_after(arrives_after, request);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! "access": {
-//!   "tenants": { NAME: { "rate_bytes", "burst_bytes", "streams", "queries", "tails", "retention_seconds" (each may be null) }, ... }
+//!   "tenants": { NAME: { "rate_bytes", "burst_bytes", "streams", "queries", "tails", "retention_seconds" (each may be null), "quota" (if set) }, ... }
 //!   "tokens": [{
 //!     "sha256":  the token's hash, 64 hexadecimal digits; a backup never contains the token itself
 //!     "name"     "grant": { "roles", "tenants", "matchers": [{ "name", "op", "value" }, ...] }

@@ -24,7 +24,7 @@ pub fn newest_timestamp(now: i64) -> i64 {
 /// The meaning of a query. What is stored and destroys records keeps its dialect when a parser is corrected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Dialect {
-    /// Up to 0.2.0: a JSON line that is malformed or has too many keys has none.
+    /// Up to 0.2.0: a JSON line that is malformed or has too many keys has none, and the requester's selector is added to the query's.
     V1,
     #[default]
     V2,

@@ -90,7 +90,7 @@ pub const STREAMS_PER_TENANT_MAX: usize = 5_000;
 pub const STREAMS_PER_TENANT_RAISED_MAX: u32 = 1_000_000;
 /// The maximum number of tenants that one query reads.
 pub const TENANTS_PER_QUERY_MAX: usize = 64;
-/// The maximum number of tokens in a cluster. Every node keeps all of them.
+/// Below cluster version 11, the maximum number of tokens in a cluster. From then on, they have the limits of the catalogue.
 pub const TOKENS_MAX: usize = 1_000;
 /// The maximum number of tenants with their own limits. Every node keeps all of them.
 pub const TENANTS_LIMITED_MAX: usize = 1_000;
@@ -493,6 +493,11 @@ pub const RESULT_MEMORY_DIVISOR: u64 = 64;
 pub const PROCESS_MEMORY_DIVISOR: u64 = 16;
 /// The memory outside all pools that the caches of frames and results must leave: about what an idle node uses.
 pub const PROCESS_MEMORY_BYTES_MIN: u64 = 32 * MIB as u64;
+/// The minimum memory for compiled rules, pipelines, delete requests and feeds, so that `RULES_PER_TENANT_MAX` ordinary rules work
+/// on the smallest node.
+pub const COMPILED_MEMORY_BYTES_MIN: u64 = 80 * MIB as u64;
+/// The size from which a list of stored objects keeps its tenant's next list waiting until it is sent.
+pub const LISTING_LARGE_BYTES: usize = MIB;
 /// The minimum memory for ingest requests: the largest request, both as sent and decompressed.
 pub const REQUEST_MEMORY_BYTES_MIN: u64 = (REQUEST_BYTES_MAX + REQUEST_DECOMPRESSED_BYTES_MAX) as u64;
 

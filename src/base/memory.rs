@@ -3,8 +3,9 @@
 //! This module only plans the limits. It does not track usage.
 
 use crate::limits::{
-    HEAD_MEMORY_DIVISOR, INDEX_MEMORY_DIVISOR, KEY_MEMORY_DIVISOR, PROCESS_MEMORY_BYTES_MIN, PROCESS_MEMORY_DIVISOR,
-    QUERY_MEMORY_DIVISOR, REQUEST_MEMORY_BYTES_MIN, REQUEST_MEMORY_DIVISOR, RESULT_MEMORY_DIVISOR,
+    COMPILED_MEMORY_BYTES_MIN, HEAD_MEMORY_DIVISOR, INDEX_MEMORY_DIVISOR, KEY_MEMORY_DIVISOR, PROCESS_MEMORY_BYTES_MIN,
+    PROCESS_MEMORY_DIVISOR, QUERY_MEMORY_DIVISOR, REQUEST_MEMORY_BYTES_MIN, REQUEST_MEMORY_DIVISOR,
+    RESULT_MEMORY_DIVISOR,
 };
 
 /// A node's memory limits, in bytes. Memory not covered by them is for code, connections to peers and blocks that are being written.
@@ -40,6 +41,21 @@ impl NodeMemoryLimits {
         let results = spare.min(memory_bytes / RESULT_MEMORY_DIVISOR);
         let frames = spare - results;
         Self { requests, queries, heads, keys, frames, indexes, results }
+    }
+
+    /// Returns the part of the query memory that stored objects may take while they are compiled or listed.
+    pub fn lendable(&self) -> u64 {
+        self.queries / 4 * 3
+    }
+
+    /// Returns the limit for compiled objects.
+    pub fn compiled(&self) -> u64 {
+        self.lendable().max(COMPILED_MEMORY_BYTES_MIN)
+    }
+
+    /// Returns the limit for one list of stored objects.
+    pub fn listing(&self) -> u64 {
+        self.compiled() / 3
     }
 
     pub fn total(&self) -> u64 {

@@ -73,6 +73,7 @@ impl ClusterState {
                 self.put_objects(kind, vec![ObjectChange { name, expects, value }])
             }
             ClusterCommand::PutObjects { kind, changes } => self.put_objects(kind, changes),
+            ClusterCommand::WithinQuota { tenants, command } => self.apply_within_quota(&tenants, *command),
         }
     }
 

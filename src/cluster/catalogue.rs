@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::{ClusterCommand, ClusterCommandError, ClusterCommandOutcome, ClusterState};
+use super::{ClusterCommand, ClusterCommandError, ClusterCommandOutcome, ClusterState, QuotaKind};
 
 /// A type whose values are stored in the catalogue. They are encoded with field names, so optional fields can be added later.
 pub trait CatalogueValue: Serialize + DeserializeOwned {
@@ -33,7 +33,7 @@ pub trait CatalogueValue: Serialize + DeserializeOwned {
 }
 
 impl CatalogueValue for DeleteRequest {
-    const KIND: &'static str = "delete";
+    const KIND: &'static str = QuotaKind::Delete.as_str();
 }
 
 impl CatalogueValue for AcceptedRetention {
@@ -103,6 +103,12 @@ pub struct Catalogue(Arc<BTreeMap<String, Arc<Objects>>>);
 impl Catalogue {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Returns the name and the stored value of each object of a kind.
+    pub(super) fn encoded(&self, kind: &str) -> impl Iterator<Item = (&str, &[u8])> {
+        let objects = self.0.get(kind).into_iter().flat_map(|objects| &objects.by_name);
+        objects.map(|(name, stored)| (name.as_str(), stored.1.as_slice()))
     }
 
     /// Returns the index of the last change to any object of a kind, or 0 if there never was one.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::access::{Role, TenantLimits, Token, TokenHash};
+use millpond_base::access::{Role, TenantLimits, Token, TokenHash, Usage};
 use millpond_base::class::ErrorClass;
 use millpond_base::id::{ClusterId, ClusterVersion, DataDirId, NodeId, RaftIndex, ReplicaId, ShardId, ShardMapEpoch};
 use millpond_base::limits;
@@ -10,8 +10,8 @@ use millpond_placement::{MemberState, MoveId, MoveReason, PlacementError, Replic
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::ObjectChange;
 use super::{ClusterDecodeError, ClusterMember, decode, encode};
+use super::{ObjectChange, QuotaKind};
 
 /// A change to the cluster state, which the metadata group replicates. Add new variants at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +119,8 @@ pub enum ClusterCommand {
     },
     /// Changes several objects of one kind, all or none.
     PutObjects { kind: String, changes: Vec<ObjectChange> },
+    /// Applies a command that stores a token or an object, unless that takes one of its tenants beyond its quota.
+    WithinQuota { tenants: BTreeSet<String>, command: Box<ClusterCommand> },
 }
 
 impl ClusterCommand {
@@ -131,6 +133,8 @@ impl ClusterCommand {
     pub fn min_cluster_version(&self) -> ClusterVersion {
         match self {
             Self::RaiseLevel { level: cluster_version } => *cluster_version,
+            Self::WithinQuota { .. } => ClusterVersion::RECOVERY,
+            Self::SetTenant { limits: Some(limits), .. } if !limits.quota.is_default() => ClusterVersion::RECOVERY,
             Self::PutObject { .. } => ClusterVersion::TIERING,
             Self::PutObjects { .. } => ClusterVersion::KAFKA,
             Self::CreateToken { token, .. } if token.grant.roles.contains(&Role::Rules) => ClusterVersion::ALERTS,
@@ -309,7 +313,7 @@ pub enum ClusterCommandError {
     TooFewNodes { replication_factor: u32, nodes: usize },
     /// The cluster version is too low for this command.
     #[error(
-        "the cluster version does not support tokens or tenant limits yet: run `millpond upgrade finish` once every node runs this \
+        "the cluster version does not support these tokens or tenant limits yet: run `millpond upgrade finish` once every node runs this \
          build"
     )]
     ClusterVersionTooLow,
@@ -362,6 +366,15 @@ pub enum ClusterCommandError {
         limits::CATALOGUE_BYTES_PER_KIND_MAX
     )]
     CatalogueFull { kind: String },
+    #[error(
+        "tenant {tenant} has reached its quota for {kind}, which is {} objects and {} bytes; remove some, or have an admin of the \
+         cluster raise it with `millpond tenant set`",
+        quota.objects,
+        quota.bytes
+    )]
+    OverQuota { tenant: String, kind: QuotaKind, quota: Usage },
+    #[error("the cluster has no room for more {kind}, except a reserve for tenants that have few; remove some")]
+    OnlyReserveLeft { kind: QuotaKind },
     /// A replica id, a move id or the shard map epoch would overflow.
     #[error(
         "cannot change the cluster: the counter for replica ids, move ids or shard map epochs has reached its maximum"
@@ -421,6 +434,8 @@ impl ClusterCommandError {
             | Self::NoCatalogue
             | Self::ObjectTooLarge { .. }
             | Self::CatalogueFull { .. }
+            | Self::OverQuota { .. }
+            | Self::OnlyReserveLeft { .. }
             | Self::IdsExhausted => ErrorClass::Refuse,
         }
     }

@@ -33,6 +33,7 @@ impl fmt::Display for ClusterCommand {
             Self::AddShards { total, .. } => write!(f, "raise the number of shards to {total}"),
             Self::OpenShards { total } => write!(f, "open {total} shards for writes"),
             Self::PutObject { kind, name, value: Some(_), .. } => write!(f, "store the {kind} `{name}`"),
+            Self::WithinQuota { command, .. } => command.fmt(f),
             Self::PutObjects { kind, changes } => write!(f, "change {} objects of the kind {kind}", changes.len()),
             Self::PutObject { kind, name, value: None, .. } => write!(f, "remove the {kind} `{name}`"),
         }
@@ -65,7 +66,7 @@ fn describe_token(f: &mut fmt::Formatter<'_>, Token { name, grant, .. }: &Token)
 }
 
 fn describe_limits(f: &mut fmt::Formatter<'_>, tenant: &str, limits: TenantLimits) -> fmt::Result {
-    let TenantLimits { rate_bytes, burst_bytes, streams, queries, tails, retention_seconds } = limits;
+    let TenantLimits { rate_bytes, burst_bytes, streams, queries, tails, retention_seconds, quota } = limits;
     let known = [
         (rate_bytes, "bytes per second"),
         (burst_bytes, "bytes per burst"),
@@ -73,6 +74,8 @@ fn describe_limits(f: &mut fmt::Formatter<'_>, tenant: &str, limits: TenantLimit
         (queries, "queries"),
         (tails, "tails"),
         (retention_seconds, "seconds of retention"),
+        (quota.objects, "objects of each kind"),
+        (quota.bytes, "bytes of each kind of object"),
     ];
     let known: Vec<String> =
         known.into_iter().filter_map(|(limit, what)| limit.map(|limit| format!("{limit} {what}"))).collect();

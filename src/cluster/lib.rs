@@ -22,6 +22,7 @@ mod erasure;
 mod formation;
 mod growth;
 mod ownership;
+mod quota;
 mod reconcile;
 mod recovery;
 mod tokens;
@@ -29,6 +30,7 @@ mod unaccounted;
 mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use millpond_base::access::TokensAndTenantLimits;
 use millpond_base::class::ErrorClass;
@@ -49,6 +51,7 @@ pub use formation::{
 };
 pub use growth::StoredShardCount;
 pub use ownership::{Marker, NotOwned, StoreClaim};
+pub use quota::{CAPACITY, KindUsage, Owner, QuotaKind};
 pub use reconcile::{MembershipStep, RaftGroupView, VoterChangeGuard};
 pub use recovery::Recovery;
 pub use unaccounted::{SweepFacts, UnaccountedObjects};
@@ -103,7 +106,7 @@ pub struct ClusterState {
     level: ClusterVersion,
     /// The access tokens and tenant limits. Not serialized if empty, which it always is below [`ClusterVersion::ACCESS`].
     #[serde(default, skip_serializing_if = "TokensAndTenantLimits::is_empty")]
-    access: TokensAndTenantLimits,
+    access: Arc<TokensAndTenantLimits>,
     /// Set once shards were added. It is encoded after the state, because fields are positional and `access` may be omitted.
     #[serde(skip)]
     growth: Option<growth::ShardGrowth>,
@@ -163,7 +166,7 @@ impl Default for ClusterState {
             highest_move: MoveId(0),
             lost: BTreeSet::new(),
             level: ClusterVersion::FIRST,
-            access: TokensAndTenantLimits::default(),
+            access: Arc::default(),
             growth: None,
             catalogue: Catalogue::default(),
         }

@@ -3,6 +3,7 @@
 mod catalogue;
 mod escalation;
 mod membership;
+mod quota;
 mod world;
 
 use millpond_base::id::ShardMapEpoch;

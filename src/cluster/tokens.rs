@@ -1,5 +1,7 @@
 //! Applies the commands that change access tokens and tenant limits.
 
+use std::sync::Arc;
+
 use millpond_base::access::{AccessGrant, AccessOperation, Role, TenantLimits, Token, TokenHash, check_tenant};
 use millpond_base::id::ClusterVersion;
 use millpond_base::limits;
@@ -29,7 +31,7 @@ impl ClusterState {
             AccessOperation::ManageToken(self.access.tokens().find(|token| token.name == *name))
         } else if let ClusterCommand::SetTenant { tenant, limits } = command {
             let before = self.access.tenants.get(tenant).copied().unwrap_or_default();
-            AccessOperation::SetLimits { tenant, before, after: limits.unwrap_or_default() }
+            AccessOperation::SetLimits { tenant, is_stricter: limits.unwrap_or_default().is_within(&before) }
         } else {
             AccessOperation::ClusterWide(Role::Operate)
         }
@@ -42,7 +44,7 @@ impl ClusterState {
     /// Creates a token. Applying the same command twice is a no-op.
     pub(super) fn create_token(&mut self, hash: TokenHash, token: Token) -> CommandResult {
         self.require_access_support()?;
-        let tokens = &mut self.access.tokens;
+        let tokens = &self.access.tokens;
         if tokens.get(&hash) == Some(&token) {
             return Ok(ClusterCommandOutcome::Nothing);
         }
@@ -55,10 +57,8 @@ impl ClusterState {
         if tokens.contains_key(&hash) || tokens.values().any(|other| other.name == token.name) {
             return Err(ClusterCommandError::TokenExists { name: token.name });
         }
-        if tokens.len() >= limits::TOKENS_MAX {
-            return Err(ClusterCommandError::TooManyAccessEntries { what: "tokens", most: limits::TOKENS_MAX });
-        }
-        tokens.insert(hash, token);
+        self.has_room_for(&token)?;
+        Arc::make_mut(&mut self.access).tokens.insert(hash, token);
         Ok(ClusterCommandOutcome::AccessChanged)
     }
 
@@ -68,7 +68,7 @@ impl ClusterState {
             return Err(ClusterCommandError::NoToken { name: name.to_owned() });
         }
         if !mutant!(TokenNotRevoked) {
-            self.access.tokens.retain(|_, token| token.name != name);
+            Arc::make_mut(&mut self.access).tokens.retain(|_, token| token.name != name);
         }
         Ok(ClusterCommandOutcome::AccessChanged)
     }
@@ -78,7 +78,7 @@ impl ClusterState {
         if check_tenant(&tenant).is_err() {
             return Err(ClusterCommandError::InvalidTenant { tenant });
         }
-        let tenants = &mut self.access.tenants;
+        let tenants = &mut Arc::make_mut(&mut self.access).tenants;
         if tenants.get(&tenant) == limits.as_ref() {
             return Ok(ClusterCommandOutcome::Nothing);
         }

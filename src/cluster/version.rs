@@ -16,7 +16,7 @@
 //! | 8 | 0.2.0 | rules, alerts and the role `rules`: backup manifest format 6; cluster state format 10 |
 //! | 9 | 0.2.0 | ingest pipelines and empty parts: log format 6; backup manifest format 7; cluster state format 11 |
 //! | 10 | 0.2.0 | Kafka's protocol, feeds and consumer groups: log format 7; backup manifest format 8; cluster state format 12 |
-//! | 11 | 0.3.0 | recovery from the loss of a majority, store ownership, the tier's descriptions: cluster state format 13 |
+//! | 11 | 0.3.0 | recovery from the loss of a majority, store ownership, the tier's descriptions, quotas: cluster state format 13 |
 
 use std::collections::BTreeMap;
 

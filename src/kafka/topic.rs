@@ -3,9 +3,10 @@
 use millpond_base::id::RaftIndex;
 use millpond_base::limits::KAFKA_TOPIC_BYTES_MAX;
 use millpond_base::matcher::{LabelMatchOp, Matcher};
-use millpond_cluster::{Catalogue, CatalogueValue};
+use millpond_cluster::{Catalogue, CatalogueValue, QuotaKind};
 use millpond_decode::protocol::kafka::TOPIC_LABEL;
 use millpond_query::ast::{LogExpr, LogQlExpr};
+use millpond_query::budget::discarding;
 use millpond_query::plan::parse;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
@@ -46,7 +47,7 @@ pub struct Feed {
 }
 
 impl CatalogueValue for Feed {
-    const KIND: &'static str = "feed";
+    const KIND: &'static str = QuotaKind::Feed.as_str();
 }
 
 impl Feed {
@@ -61,7 +62,7 @@ impl Feed {
 
     /// Parses the query of a feed.
     pub fn parse(query: &str) -> Result<LogExpr, String> {
-        match parse(query).map_err(|error| error.to_string())? {
+        match discarding(|| parse(query)).map_err(|error| error.to_string())? {
             LogQlExpr::Logs(logs) => Ok(logs),
             LogQlExpr::Metric(_) => Err(r#"a feed needs a log query, such as {env="prod"} |= "error""#.to_owned()),
         }
@@ -76,15 +77,9 @@ pub struct Topic {
 }
 
 impl Topic {
-    pub fn resolve(catalogue: &Catalogue, tenant: &str, name: &str) -> Result<Self, Refusal> {
-        check_name(name)?;
-        let unusable = |why: String| ErrorCode::KafkaStorageError.because(format!("cannot use the feed {name}: {why}"));
-        match catalogue.get::<Feed>(&object_name(tenant, name)).map_err(|error| unusable(error.to_string()))? {
-            Some(feed) => Ok(Self { logs: Feed::parse(&feed.value.query).map_err(unusable)?, is_feed: true }),
-            None => {
-                let matcher = Matcher { name: TOPIC_LABEL.to_owned(), op: LabelMatchOp::Equal, value: name.to_owned() };
-                Ok(Self { logs: LogExpr { matchers: vec![matcher], stages: Vec::new() }, is_feed: false })
-            }
-        }
+    /// Returns the topic of a name that no feed has.
+    pub fn labelled(name: &str) -> Self {
+        let matcher = Matcher { name: TOPIC_LABEL.to_owned(), op: LabelMatchOp::Equal, value: name.to_owned() };
+        Self { logs: LogExpr { matchers: vec![matcher], stages: Vec::new() }, is_feed: false }
     }
 }

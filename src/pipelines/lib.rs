@@ -5,6 +5,7 @@
 //! change stores each record under exactly one version.
 
 mod file;
+mod pace;
 mod record;
 mod stages;
 
@@ -14,12 +15,13 @@ use std::fmt;
 use millpond_base::label::Labels;
 use millpond_base::limits;
 use millpond_base::record::{Record, StreamRecords};
-use millpond_cluster::CatalogueValue;
+use millpond_cluster::{CatalogueValue, QuotaKind};
 use millpond_decode::protocol::TimestampBounds;
 use millpond_decode::protocol::kafka::{describes_encoding, keep_header_prefix};
 use serde::{Deserialize, Serialize};
 
 pub use self::file::PipelineError;
+pub use self::pace::Pace;
 use self::record::PipelineRecord;
 use self::stages::{ConditionalStage, StageContext, StreamQueries, Verdict};
 
@@ -34,7 +36,7 @@ pub struct StoredPipeline {
 }
 
 impl CatalogueValue for StoredPipeline {
-    const KIND: &'static str = "pipeline";
+    const KIND: &'static str = QuotaKind::Pipeline.as_str();
 }
 
 /// What a pipeline did, in records.
@@ -75,10 +77,14 @@ impl std::ops::AddAssign for PipelineCounts {
     }
 }
 
-/// The records outgrew `PIPELINE_OUTPUT_BYTES_MAX`.
+/// The reason why a pipeline has no output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the pipeline turns these records into more than {} bytes", limits::PIPELINE_OUTPUT_BYTES_MAX)]
-pub struct OutputTooLarge;
+pub enum RunError {
+    #[error("the pipeline turns these records into more than {} bytes", limits::PIPELINE_OUTPUT_BYTES_MAX)]
+    OutputTooLarge,
+    #[error("the pipeline was stopped")]
+    Stopped,
+}
 
 /// The kept records by stream, each stream in its original order.
 pub type PipelineOutput = (Vec<StreamRecords>, PipelineCounts);
@@ -119,7 +125,7 @@ impl Pipeline {
     }
 
     /// Runs the stages on the records of one part.
-    pub fn apply(&self, streams: &[StreamRecords], bounds: &TimestampBounds) -> Result<PipelineOutput, OutputTooLarge> {
+    pub fn apply(&self, streams: &[StreamRecords], bounds: &TimestampBounds) -> Result<PipelineOutput, RunError> {
         self.run(streams, bounds, RunOptions::default())
     }
 
@@ -129,9 +135,10 @@ impl Pipeline {
         &self,
         streams: &[StreamRecords],
         bounds: &TimestampBounds,
-    ) -> Result<PipelineOutput, OutputTooLarge> {
+        pace: &Pace<'_>,
+    ) -> Result<PipelineOutput, RunError> {
         let last_match = self.stages.iter().rposition(|stage| stage.is_redaction() && stage.is_conditional());
-        let context = || StageContext::new(&self.stages, bounds);
+        let context = || StageContext::new(&self.stages, bounds, pace);
         let mut contexts: Vec<_> = self.stages.iter().map(|_| (context(), context())).collect();
         let (mut output, mut counts) = (OutputStreams::default(), PipelineCounts::default());
         for StreamRecords { labels, records } in streams {
@@ -148,6 +155,9 @@ impl Pipeline {
                     if let Some(copy) = copy.as_mut().filter(|_| Some(index) < last_match) {
                         stage.apply(copy, copy_context);
                     }
+                }
+                if pace.is_stopped() {
+                    return Err(RunError::Stopped);
                 }
                 let sent_names = sent.metadata.iter().map(|(name, _)| name).filter(|name| !describes_encoding(name));
                 sent_names
@@ -170,9 +180,20 @@ impl Pipeline {
         &self,
         streams: &[StreamRecords],
         bounds: &TimestampBounds,
+        options: RunOptions,
+    ) -> Result<PipelineOutput, RunError> {
+        self.run_at(streams, bounds, options, &Pace::unlimited())
+    }
+
+    /// Like [`Self::run`], but it can be stopped.
+    pub fn run_at(
+        &self,
+        streams: &[StreamRecords],
+        bounds: &TimestampBounds,
         RunOptions { may_be_split, sheds }: RunOptions,
-    ) -> Result<PipelineOutput, OutputTooLarge> {
-        let mut contexts: Vec<_> = self.stages.iter().map(|_| StageContext::new(&self.stages, bounds)).collect();
+        pace: &Pace<'_>,
+    ) -> Result<PipelineOutput, RunError> {
+        let mut contexts: Vec<_> = self.stages.iter().map(|_| StageContext::new(&self.stages, bounds, pace)).collect();
         let (mut output, mut counts) = (OutputStreams::default(), PipelineCounts::default());
         for StreamRecords { labels, records } in streams {
             let queries = may_be_split.then(|| StreamQueries::new(&self.stages, labels));
@@ -187,6 +208,9 @@ impl Pipeline {
                         failure.or(record.failure.map(|reason| StageFailure { number, kind: stage.kind(), reason }));
                     verdict == Verdict::Drop
                 });
+                if pace.is_stopped() {
+                    return Err(RunError::Stopped);
+                }
                 if is_dropped {
                     counts.dropped += 1;
                     continue;
@@ -212,7 +236,7 @@ struct OutputStreams {
 }
 
 impl OutputStreams {
-    fn push(&mut self, labels: Labels, record: Record) -> Result<(), OutputTooLarge> {
+    fn push(&mut self, labels: Labels, record: Record) -> Result<(), RunError> {
         if self.streams.get(self.current).is_none_or(|stream| stream.labels.address() != labels.address()) {
             self.current = *self.indexes.entry(labels).or_insert_with_key(|labels| {
                 self.bytes += labels.raw_bytes();
@@ -222,6 +246,6 @@ impl OutputStreams {
         }
         self.bytes += record.raw_bytes() + record.metadata.len();
         self.streams[self.current].records.push(record);
-        if self.bytes > limits::PIPELINE_OUTPUT_BYTES_MAX { Err(OutputTooLarge) } else { Ok(()) }
+        if self.bytes > limits::PIPELINE_OUTPUT_BYTES_MAX { Err(RunError::OutputTooLarge) } else { Ok(()) }
     }
 }

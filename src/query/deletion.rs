@@ -4,10 +4,13 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use millpond_base::access::StreamScope;
 use millpond_base::deletion::{DeleteRequest, DeleteSelection, Dialect};
 use millpond_base::id::{RaftIndex, ShardId};
 use millpond_base::label::Labels;
-use millpond_base::retention::RetentionRule;
+use millpond_base::limits;
+use millpond_base::retention::{HiddenRecordsFilter, RetentionRule};
+use millpond_base::time::nanos;
 use millpond_block::BlockError;
 use millpond_block::ids::IdBloomKeys;
 use millpond_block::records::RecordReader;
@@ -16,6 +19,7 @@ use millpond_block::selection::RowSelection;
 use millpond_block::value_keys::ValueKey;
 
 use crate::ast::{LogExpr, LogQlExpr};
+use crate::budget;
 use crate::error::QueryError;
 use crate::filters::CompiledStreamSelector;
 use crate::parser::parse;
@@ -30,11 +34,15 @@ pub struct Deletion {
     tenant: Option<String>,
     logs: LogExpr,
     selector: CompiledStreamSelector,
+    /// The streams that the requester could not read.
+    spared: Vec<(HiddenRecordsFilter, CompiledStreamSelector)>,
     pipeline: LogPipeline,
     time: RangeInclusive<i64>,
     /// Each shard's first offset that is not affected. `None` means that all offsets are.
     ends: Option<Vec<u64>>,
     has_lost_query: bool,
+    /// The time by which every query hid the records.
+    in_effect: i64,
 }
 
 /// Omits the query, which may quote a secret.
@@ -58,7 +66,7 @@ impl Deletion {
     /// # Errors
     /// Fails if its query is not a valid log query.
     pub fn of_request(request: &DeleteRequest, selection: &DeleteSelection) -> Result<Self, QueryError> {
-        let LogQlExpr::Logs(mut logs) = parse(&selection.query)? else {
+        let LogQlExpr::Logs(mut logs) = budget::discarding(|| parse(&selection.query))? else {
             let expected = "a log query, such as {app=\"api\"} |= \"secret\"".to_owned();
             return Err(QueryError::Parameter {
                 name: "query".to_owned(),
@@ -66,11 +74,20 @@ impl Deletion {
                 expected,
             });
         };
-        logs.matchers.extend(selection.restriction.iter().cloned());
         let (tenant, ends) = (Some(request.tenant.clone()), Some(selection.ends.clone()));
-        let dialect = selection.dialect.unwrap_or(Dialect::V1);
-        let deletion = Self::new(tenant, logs, dialect, request.start..=request.end, ends)?;
-        Ok(Self { has_lost_query: request.has_lost_query(), ..deletion })
+        let (dialect, mut hidden) = (selection.dialect.unwrap_or(Dialect::V1), Vec::new());
+        match dialect {
+            Dialect::V1 => logs.matchers.extend(selection.restriction.iter().cloned()),
+            Dialect::V2 => hidden = StreamScope(&selection.restriction).hidden(),
+        }
+        let compile =
+            |filter: HiddenRecordsFilter| CompiledStreamSelector::new(&filter.matchers).map(|it| (filter, it));
+        Ok(Self {
+            spared: hidden.into_iter().map(compile).collect::<Result<_, _>>()?,
+            has_lost_query: request.has_lost_query(),
+            in_effect: request.created.saturating_add(nanos(limits::SHARD_COMMAND_DEADLINE)),
+            ..Self::new(tenant, logs, dialect, request.start..=request.end, ends)?
+        })
     }
 
     /// Returns the records of a rule's streams, whatever their age. The caller applies it only to segments that have wholly expired.
@@ -88,7 +105,8 @@ impl Deletion {
     ) -> Result<Self, QueryError> {
         let selector = CompiledStreamSelector::new(&logs.matchers)?;
         let pipeline = LogPipeline::in_dialect(&logs.stages, dialect)?;
-        Ok(Self { tenant, logs, selector, pipeline, time, ends, has_lost_query: false })
+        let (spared, in_effect) = (Vec::new(), i64::MIN);
+        Ok(Self { tenant, logs, selector, spared, pipeline, time, ends, has_lost_query: false, in_effect })
     }
 
     /// Returns the offsets of a shard that may be affected. A shard that was added after the request has none.
@@ -124,7 +142,20 @@ impl Deletion {
 
     /// Returns true if records of this stream may be deleted.
     pub fn affects(&self, stream: &Stream) -> bool {
-        self.affects_tenant(&stream.tenant) && !stream.is_erased() && self.selector.matches(&stream.labels)
+        self.affects_tenant(&stream.tenant) && !stream.is_erased() && self.selects(&stream.labels)
+    }
+
+    fn selects(&self, labels: &Labels) -> bool {
+        self.selector.matches(labels) && !self.spared.iter().any(|(_, spared)| spared.matches(labels))
+    }
+
+    /// Returns true if a record of its tenant that is not stored yet would bring deleted data back. The record is derived from others
+    /// that were read from the time `since` on.
+    pub fn covers_derived(&self, record: &PipelineInput<'_>, since: i64) -> bool {
+        since <= self.in_effect.min(*self.time.end())
+            && record.timestamp >= *self.time.start()
+            && self.selects(record.labels)
+            && self.pipeline.run(record).is_some()
     }
 
     /// Returns the scan that finds one deleted record of a shard, if there is any.
@@ -135,7 +166,7 @@ impl Deletion {
         let request = ShardRequest {
             tenant: self.tenant.clone(),
             want: ShardOperation::Records(query),
-            hidden: Vec::new(),
+            hidden: self.spared.iter().map(|(filter, _)| filter.clone()).collect(),
             tenant_label: false,
         };
         let (extent, dialect) = (ReadExtent::Range(self.offsets(shard)), self.pipeline.dialect());

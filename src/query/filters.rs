@@ -58,7 +58,8 @@ fn compile(pattern: &str, hir: &Hir) -> Result<Regex, QueryError> {
         .nfa_size_limit(Some(REGEX_BYTES_MAX))
         .onepass_size_limit(Some(REGEX_BYTES_MAX))
         .hybrid_cache_capacity(REGEX_BYTES_MAX);
-    Regex::builder().configure(config).build_from_hir(hir).map_err(|error| regex_error(pattern, error))
+    let regex = Regex::builder().configure(config).build_from_hir(hir).map_err(|error| regex_error(pattern, error))?;
+    crate::budget::spend_on(regex).map_err(|error| regex_error(pattern, error))
 }
 
 /// Compiles an unanchored regular expression for lines.

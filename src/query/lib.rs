@@ -4,6 +4,7 @@
 //! This module is independent of shard placement, clocks and networking.
 
 pub mod ast;
+pub mod budget;
 pub mod capture;
 pub mod deletion;
 pub mod error;

@@ -200,6 +200,11 @@ impl QueryScheduler {
         self.limits.running = running;
     }
 
+    /// Changes the memory for all queries. They keep what they hold.
+    pub fn set_bytes(&mut self, bytes: u64) {
+        self.limits.bytes = bytes;
+    }
+
     pub fn limits(&self) -> SchedulerLimits {
         self.limits
     }

@@ -1,24 +1,22 @@
 //! The records that rules store in their tenant: the history of alerts, and the samples of recording rules. Bodies are in Loki's push format.
-//!
-//! They are derived from other streams, so a caller with a selector may read only those of authors with the same selector.
 
+use std::sync::Arc;
+
+use millpond_base::access::{HISTORY_SERVICE, SAMPLES_SERVICE, SELECTOR_LABEL, StreamScope};
 use millpond_base::label::{Labels, SERVICE_LABEL};
 use millpond_base::matcher::{LabelMatchOp, Matcher};
 use millpond_base::retention::HiddenRecordsFilter;
 use millpond_query::ast::{LabelFilter, LogExpr, PipelineStage};
+use millpond_query::deletion::Deletion;
 use millpond_query::merge::ResultRecord;
+use millpond_query::pipeline::PipelineInput;
 use serde_json::{Value, json};
-use xxhash_rust::xxh3::xxh3_128;
 
 use crate::LabelMap;
 use crate::alerts::{Alert, EvaluationError, Transition, by_labels};
 use crate::rule::{Rule, RuleIdentity, Sample};
 
-pub const HISTORY_SERVICE: &str = "millpond-alerts";
-pub const SAMPLES_SERVICE: &str = "millpond-metrics";
 const METRIC_LABEL: &str = "metric";
-/// The label with a hash of the author's selector, if there is one.
-const SELECTOR_LABEL: &str = "millpond_selector";
 /// The field that the history is read from. The others are for queries.
 const ALERT_FIELD: &str = "alert";
 
@@ -30,37 +28,20 @@ fn hidden(matchers: Vec<Matcher>) -> HiddenRecordsFilter {
     HiddenRecordsFilter { tenant: None, matchers, before: i64::MAX }
 }
 
-fn selector_hash(selector: &[Matcher]) -> String {
-    let mut matchers: Vec<_> = selector.iter().map(Matcher::to_string).collect();
-    matchers.sort();
-    format!("{:032x}", xxh3_128(matchers.join(",").as_bytes()))
-}
-
-/// Returns the records that a caller with this selector may not read.
-pub fn hidden_from(selector: &[Matcher]) -> Vec<HiddenRecordsFilter> {
-    let mut filters = HiddenRecordsFilter::all_except(selector);
-    if !selector.is_empty() {
-        let derived = matcher(SERVICE_LABEL, LabelMatchOp::Matches, &format!("{HISTORY_SERVICE}|{SAMPLES_SERVICE}"));
-        let own = selector_hash(selector);
-        filters
-            .iter_mut()
-            .for_each(|filter| filter.matchers.push(matcher(SELECTOR_LABEL, LabelMatchOp::NotEqual, &own)));
-        filters.push(hidden(vec![derived, matcher(SELECTOR_LABEL, LabelMatchOp::NotEqual, &own)]));
-    }
-    filters
-}
-
 /// Returns the records that a rule does not read. It would otherwise alert on its own history.
 pub fn hidden_from_rule(rule: &Rule) -> Vec<HiddenRecordsFilter> {
     let services = [HISTORY_SERVICE].into_iter().chain(rule.is_match_rule().then_some(SAMPLES_SERVICE));
     let own = services.map(|service| hidden(vec![matcher(SERVICE_LABEL, LabelMatchOp::Equal, service)]));
-    hidden_from(&rule.identity.selector).into_iter().chain(own).collect()
+    StreamScope(&rule.identity.selector).hidden().into_iter().chain(own).collect()
 }
 
-fn push_body(rule: &RuleIdentity, mut stream: Value, values: &[Value]) -> Vec<u8> {
-    if !rule.selector.is_empty() {
-        stream[SELECTOR_LABEL] = selector_hash(&rule.selector).into();
-    }
+/// Returns the labels of a rule's derived records.
+fn stream(rule: &RuleIdentity, labels: &[(&str, &str)]) -> LabelMap {
+    let scope = (!rule.selector.is_empty()).then(|| (SELECTOR_LABEL.to_owned(), StreamScope(&rule.selector).hash()));
+    labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).chain(scope).collect()
+}
+
+fn push_body(stream: &LabelMap, values: &[Value]) -> Vec<u8> {
     json!({ "streams": [{ "stream": stream, "values": values }] }).to_string().into_bytes()
 }
 
@@ -84,30 +65,51 @@ pub fn samples_body(rule: &Rule, at: i64, samples: Vec<Sample>) -> Result<Option
         json!([timestamp, line, fields])
     };
     let values: Vec<_> = series.into_iter().map(record).collect();
-    let stream = json!({ SERVICE_LABEL: SAMPLES_SERVICE, METRIC_LABEL: name });
-    Ok((!values.is_empty()).then(|| push_body(&rule.identity, stream, &values)))
+    let stream = stream(&rule.identity, &[(SERVICE_LABEL, SAMPLES_SERVICE), (METRIC_LABEL, name)]);
+    Ok((!values.is_empty()).then(|| push_body(&stream, &values)))
 }
 
-/// Returns the request that stores transitions as history.
-pub fn history_body(rule: &RuleIdentity, transitions: &[Transition]) -> Vec<u8> {
-    let record = |Transition { at, change, alert }: &Transition| {
-        let line = format!("{} {} {}", rule.name, change.as_str(), Labels::new(alert.labels.clone()));
-        // JSON has no infinite numbers, so the value is stored as text.
-        let details =
-            serde_json::to_string(&Alert { value: 0.0, ..alert.clone() }).expect("plain data serializes to JSON");
-        let fields = json!({
-            "rule_namespace": rule.namespace,
-            "rule_group": rule.group,
-            "rule_name": rule.name,
-            "rule_id": rule.id,
-            "change": change.as_str(),
-            "value": alert.value.to_string(),
-            "level": "info",
-            ALERT_FIELD: details,
-        });
-        json!([at.to_string(), line, fields])
+/// Returns the line and the fields of a transition in the history.
+fn history_record(
+    rule: &RuleIdentity,
+    Transition { change, alert, .. }: &Transition,
+) -> (String, [(&'static str, String); 8]) {
+    let line = format!("{} {} {}", rule.name, change.as_str(), Labels::new(alert.labels.clone()));
+    // JSON has no infinite numbers, so the value is stored as text.
+    let details = serde_json::to_string(&Alert { value: 0.0, ..alert.clone() }).expect("plain data serializes to JSON");
+    let fields = [
+        ("rule_namespace", rule.namespace.clone()),
+        ("rule_group", rule.group.clone()),
+        ("rule_name", rule.name.clone()),
+        ("rule_id", rule.id.clone()),
+        ("change", change.as_str().to_owned()),
+        ("value", alert.value.to_string()),
+        ("level", "info".to_owned()),
+        (ALERT_FIELD, details),
+    ];
+    (line, fields)
+}
+
+/// Returns true if one of the delete requests of the rule's tenant would cover a transition, had it been in the history already.
+pub fn is_deleted(rule: &RuleIdentity, transition: &Transition, deletions: &[Arc<Deletion>]) -> bool {
+    if deletions.is_empty() {
+        return false;
+    }
+    let (line, fields) = history_record(rule, transition);
+    let labels = &Labels::new(stream(rule, &[(SERVICE_LABEL, HISTORY_SERVICE)]));
+    let metadata = &fields.each_ref().map(|(name, value)| (*name, value.as_str()));
+    let record = PipelineInput { timestamp: transition.at, line: &line, labels, metadata };
+    deletions.iter().any(|deletion| deletion.covers_derived(&record, transition.alert.active_at))
+}
+
+/// Returns the request that stores transitions as history, or `None` if all are deleted.
+pub fn history_body(rule: &RuleIdentity, transitions: &[Transition], deletions: &[Arc<Deletion>]) -> Option<Vec<u8>> {
+    let record = |transition: &Transition| {
+        let (line, fields) = history_record(rule, transition);
+        json!([transition.at.to_string(), line, Value::from_iter(fields)])
     };
-    push_body(rule, json!({ SERVICE_LABEL: HISTORY_SERVICE }), &transitions.iter().map(record).collect::<Vec<_>>())
+    let values: Vec<_> = transitions.iter().filter(|it| !is_deleted(rule, it, deletions)).map(record).collect();
+    (!values.is_empty()).then(|| push_body(&stream(rule, &[(SERVICE_LABEL, HISTORY_SERVICE)]), &values))
 }
 
 /// Returns the query for the history of the rules with this namespace, group and name.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use millpond_base::access::SAMPLES_SERVICE;
 use millpond_base::label::{Labels, SERVICE_LABEL, Spelling, field_name};
 use millpond_base::limits;
 use millpond_base::matcher::{LabelMatchOp, Matcher};
@@ -11,18 +12,19 @@ use millpond_base::time::{nanos, to_rfc3339};
 use millpond_query::ast::{LabelFilter, LogExpr, LogQlExpr, MetricExpr, PipelineStage, RangeOp};
 use millpond_query::merge::ResultData;
 use millpond_query::plan::{self, EvalPoints, LogQuery, MetricQuery, Query, SortDirection};
-use millpond_query::search;
 use millpond_query::template::{AlertTemplate, AlertTemplateData};
+use millpond_query::{budget, search};
 use serde::{Deserialize, Serialize};
 
 use crate::alerts::Alert;
-use crate::records::SAMPLES_SERVICE;
 use crate::schedule::Schedule;
 use crate::spec::RuleSpec;
-use crate::stored::{RuleOrigin, StoredGroup};
+use crate::stored::{RuleOrigin, StoredGroup, serialize};
 use crate::{LabelMap, shortened};
 
 pub const ALERT_NAME_LABEL: &str = "alertname";
+/// A rule's text is in its group, in the rule, and in its parsed query and templates.
+const TEXT_COPIES: usize = 3;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum RuleQuery {
@@ -36,6 +38,10 @@ pub enum RuleQuery {
 
 impl RuleQuery {
     pub fn parse(spec: &RuleSpec) -> Result<Self, String> {
+        budget::discarding(|| Self::parse_and_check(spec))
+    }
+
+    fn parse_and_check(spec: &RuleSpec) -> Result<Self, String> {
         if spec.query.trim().is_empty() {
             return Err("is empty".to_owned());
         }
@@ -152,7 +158,10 @@ impl Rule {
     pub fn all_of(StoredGroup { group, origins }: &StoredGroup) -> Result<Vec<Self>, String> {
         let schedule = Schedule::new(&group.key(), group.spec.effective_interval());
         let group_labels = compile(&group.spec.labels)?;
+        // Each rule has its own copy of these.
+        let shared = serialize(&(&group.spec.labels, &group.spec.receivers, &group.selector)).len();
         let rule = |(spec, origin): (&RuleSpec, &RuleOrigin)| {
+            budget::spend(shared + TEXT_COPIES * serialize(spec).len()).map_err(|error| error.to_string())?;
             let receivers = if spec.receivers.is_empty() { &group.spec.receivers } else { &spec.receivers };
             let mut labels = group_labels.clone();
             if !spec.is_recording {

@@ -4,13 +4,16 @@
 //! each as delivered. A failover therefore loses nothing, and repeats at most the request that was in flight.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use millpond_base::limits;
 use millpond_base::time::nanos;
-use millpond_cluster::CatalogueValue;
+use millpond_cluster::{CatalogueValue, QuotaKind};
+use millpond_query::deletion::Deletion;
 use serde::{Deserialize, Serialize};
 
 use crate::alerts::{Alert, Transition};
+use crate::records::is_deleted;
 use crate::rule::RuleIdentity;
 use crate::stored;
 
@@ -50,7 +53,7 @@ pub struct RuleState {
 }
 
 impl CatalogueValue for RuleState {
-    const KIND: &'static str = "rule-state";
+    const KIND: &'static str = QuotaKind::RuleState.as_str();
 
     fn encode(&self) -> Vec<u8> {
         stored::encode(self)
@@ -98,8 +101,14 @@ impl RuleState {
         self.firing().next().is_some() && at - self.notified_at >= nanos(limits::ALERT_REMINDER_EVERY)
     }
 
-    /// Stores evaluations, each with its own notification for `receivers`. Returns the older notifications that were dropped to make room.
-    pub fn record(&mut self, evaluated: Evaluated, receivers: &[&str]) -> Result<Vec<Notification>, StateTooLarge> {
+    /// Stores evaluations, each with its own notification for `receivers`. Returns the older notifications that were dropped to keep the
+    /// stored size within `room`. Only they give way, so the state may still be larger.
+    pub fn record(
+        &mut self,
+        evaluated: Evaluated,
+        receivers: &[&str],
+        room: usize,
+    ) -> Result<Vec<Notification>, StateTooLarge> {
         let Evaluated { at, alerts, offsets, transitions } = evaluated;
         let previous = self.generation;
         (self.evaluated_at, self.alerts, self.offsets) = (at, alerts, offsets);
@@ -111,10 +120,10 @@ impl RuleState {
         }
         let excess = self.outbox.len().saturating_sub(limits::NOTIFICATIONS_WAITING_MAX);
         let mut dropped: Vec<_> = self.outbox.drain(..excess).collect();
-        while !stored::fits(self) {
+        while !stored::fits_in(self, room.min(limits::CATALOGUE_OBJECT_BYTES_RAISED_MAX)) {
             let older = self.outbox.iter().filter(|notification| notification.sequence <= previous).count();
             if older == 0 {
-                return Err(StateTooLarge);
+                return if stored::fits(self) { Ok(dropped) } else { Err(StateTooLarge) };
             }
             dropped.extend(self.outbox.drain(..older.div_ceil(4)));
         }
@@ -144,6 +153,23 @@ impl RuleState {
             transitions: alerts.map(|alert| Transition::end(alert.clone(), at)).collect(),
             ..Evaluated::default()
         }
+    }
+
+    /// Forgets the alerts and transitions that delete requests cover. Returns true if there were any.
+    pub fn erase(&mut self, deletions: &[Arc<Deletion>], now: i64) -> bool {
+        let count =
+            |state: &Self| state.alerts.len() + state.outbox.iter().map(|it| it.transitions.len()).sum::<usize>();
+        let (before, rule) = (count(self), &self.rule);
+        self.alerts.retain(|alert| !is_deleted(rule, &Transition::end(alert.clone(), now), deletions));
+        self.outbox.retain_mut(|Notification { transitions, .. }| {
+            let is_reminder = transitions.is_empty();
+            transitions.retain(|transition| !is_deleted(rule, transition, deletions));
+            is_reminder || !transitions.is_empty()
+        });
+        let is_changed = count(self) < before;
+        // An evaluation that started from the old alerts would store them again.
+        self.generation += u64::from(is_changed);
+        is_changed
     }
 
     /// Returns the notifications that a destination has not accepted, oldest first.

@@ -7,7 +7,7 @@ use std::io::Read as _;
 
 use millpond_base::limits;
 use millpond_base::matcher::Matcher;
-use millpond_cluster::CatalogueValue;
+use millpond_cluster::{CatalogueValue, Owner, QuotaKind};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
@@ -60,7 +60,7 @@ impl CatalogueValue for Checkpoint {
 }
 
 impl CatalogueValue for StoredGroup {
-    const KIND: &'static str = "rule-group";
+    const KIND: &'static str = QuotaKind::RuleGroup.as_str();
 
     fn encode(&self) -> Vec<u8> {
         encode(self)
@@ -92,24 +92,22 @@ pub(crate) fn decompress<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String>
 
 /// Returns true if the catalogue accepts a group or state, and every node can decode it.
 pub fn fits(value: &impl Serialize) -> bool {
+    fits_in(value, limits::CATALOGUE_OBJECT_BYTES_RAISED_MAX)
+}
+
+pub(crate) fn fits_in(value: &impl Serialize, max: usize) -> bool {
     let raw = serialize(value);
-    let max = limits::CATALOGUE_OBJECT_BYTES_RAISED_MAX;
     raw.len() <= max / 2 || raw.len() <= limits::RULE_OBJECT_RAW_BYTES_MAX && compress(&raw).len() <= max
 }
 
 /// Returns the start of the names of a tenant's groups and states.
 pub fn tenant_prefix(tenant: &str) -> String {
-    format!("{:016x}", xxh3_64(tenant.as_bytes()))
+    Owner::of(tenant).to_string()
 }
 
 /// Returns the name of a group in the catalogue.
 pub fn group_key(tenant: &str, namespace: &str, group: &str) -> String {
     format!("{}{:032x}", tenant_prefix(tenant), xxh3_128(&serialize(&(tenant, namespace, group))))
-}
-
-/// Returns true if a caller with the selector `caller` may see what an author with the selector `author` can read.
-pub fn is_visible(author: &[Matcher], caller: &[Matcher]) -> bool {
-    caller.iter().all(|matcher| author.contains(matcher))
 }
 
 impl OwnedGroup {
@@ -122,8 +120,9 @@ impl StoredGroup {
     /// Prepares a group that replaces `old`. `offsets` has the shards' ends for each match rule, and `None` for every other rule.
     ///
     /// As in Prometheus, a rule keeps its alerts if its name and labels are unchanged. A match rule keeps its position as long as its name
-    /// is unchanged, so that an edit skips no record.
+    /// is unchanged, so that an edit skips no record. With another selector all rules begin anew, because other callers see their alerts.
     pub fn new(group: OwnedGroup, old: Option<&Self>, now: i64, offsets: Vec<Option<Vec<u64>>>) -> Self {
+        let old = old.filter(|old| old.group.selector == group.selector);
         let mut earlier: Vec<(&RuleSpec, &RuleOrigin)> =
             old.into_iter().flat_map(|old| old.group.spec.rules.iter().zip(&old.origins)).collect();
         let mut take = |rule: &RuleSpec, is_match: bool, compares_labels: bool| {

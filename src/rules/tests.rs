@@ -41,7 +41,7 @@ fn evaluate(state: &mut RuleState, rule: &Rule, minute: i64, apps: &[&str]) -> V
     let (mut alerts, at) = (state.alerts.clone(), minute * MINUTE);
     let transitions = advance(&mut alerts, rule, at, samples(apps), &External::default()).unwrap();
     let changes = transitions.iter().map(|transition| transition.change).collect();
-    state.record(Evaluated { at, alerts, offsets: None, transitions }, &["ops"]).unwrap();
+    state.record(Evaluated { at, alerts, offsets: None, transitions }, &["ops"], usize::MAX).unwrap();
     changes
 }
 
@@ -198,7 +198,7 @@ fn an_alert_that_fired_and_ended_during_an_outage_reaches_a_webhook_as_firing_an
             .transitions
             .extend(advance(&mut evaluated.alerts, &rule, at, samples(apps), &External::default()).unwrap());
     }
-    state.record(Evaluated { at: 3 * MINUTE, ..evaluated }, &["ops"]).unwrap();
+    state.record(Evaluated { at: 3 * MINUTE, ..evaluated }, &["ops"], usize::MAX).unwrap();
     let missed = AlertStatus::Missed { resolved_at: 2 * MINUTE };
     assert_eq!(statuses(&state, ReceiverKind::Alertmanager), [("a".to_owned(), missed)]);
     assert_eq!(statuses(&state, ReceiverKind::Webhook), [("a".to_owned(), AlertStatus::New)]);
@@ -216,7 +216,7 @@ fn an_evaluation_that_is_made_up_for_does_not_remind_of_an_alert_that_fires_late
             .extend(advance(&mut evaluated.alerts, &rule, at, samples(&["a"]), &External::default()).unwrap());
         evaluated.at = at;
     }
-    state.record(evaluated, &["ops"]).unwrap();
+    state.record(evaluated, &["ops"], usize::MAX).unwrap();
     assert_eq!(state.owed_to(&Destination::Receiver("ops".into())).count(), 1);
 }
 
@@ -226,7 +226,7 @@ fn a_full_outbox_drops_its_oldest_notifications_and_says_so() {
     let mut state = RuleState::new(rule.identity.clone());
     evaluate(&mut state, &rule, 1, &["a"]);
     state.outbox = vec![state.outbox[0].clone(); limits::NOTIFICATIONS_WAITING_MAX];
-    let dropped = state.record(state.ended(2 * MINUTE), &["ops"]).unwrap();
+    let dropped = state.record(state.ended(2 * MINUTE), &["ops"], usize::MAX).unwrap();
     assert_eq!((dropped.len(), state.outbox.last().unwrap().transitions[0].change), (1, Change::Resolved));
     assert_eq!(RuleState::decode(&state.encode()), Ok(state));
 }

@@ -118,3 +118,42 @@ async fn rules_and_all_that_they_produce_stay_within_the_tenant_and_the_selector
     ];
     wait_for_audit_records(&world, &texts).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_deletes_the_derived_records_that_it_can_read_and_no_others() {
+    let mut world = TestCluster::prepare_secure(1);
+    world.start_all().await;
+    let namespace = format!("{RULER_PATH}/team");
+    let send = async |credentials: &Credentials, path: &str, body: &str| {
+        let (status, text) = send_request(&world, credentials.clone(), Method::POST, path, body).await;
+        assert!(status < 300, "{text}");
+    };
+    let holder = async |name: &str, select: Option<&str>| {
+        let grant = json!({"name": name, "roles": ["write", "rules", "delete"], "tenants": ["acme"], "select": select});
+        let credentials = token_credentials(&world, grant).await;
+        send(&credentials, &namespace, &group(name)).await;
+        credentials
+    };
+    let wide = holder("wide", None).await;
+    let holders = [holder("negative", Some(r#"{team!="b"}"#)).await, holder("positive", Some(r#"{team="a"}"#)).await];
+    send(&wide, PUSH, &push(&[("a", "web", "open line")])).await;
+    check_sees(&world, &wide, &["wide", "positive", "negative"]).await;
+    let history = "/loki/api/v1/delete?start=0000000000&query=%7Bservice_name%3D%22millpond-alerts%22%7D";
+    for (credentials, gone) in holders.iter().zip(["negative_count", "positive_count"]) {
+        send(credentials, history, "").await;
+        let left = read(&world, &wide, HISTORY_PATH).await;
+        assert!(left.contains("wide_count") && !left.contains(gone), "{left}");
+    }
+
+    // Only an edit that sets a selector changes it. The alerts of the old one stay out of the new one's sight.
+    let selectors =
+        [(Method::POST, "", r#"{team=\"a\"}"#), (Method::PUT, "?select=%7Bteam%3D%22c%22%7D", r#"{team=\"c\"}"#)];
+    for (method, query, selector) in selectors {
+        let edited =
+            send_request(&world, wide.clone(), method, &format!("{namespace}{query}"), &group("positive")).await;
+        assert_eq!(edited.0, 202, "{edited:?}");
+        let listed = read(&world, &wide, &format!("{RULES_PATH}?rule_group=positive_group")).await;
+        assert!(listed.contains(&format!(r#""selector":"{selector}""#)), "{listed}");
+        assert_eq!(listed.contains("web"), query.is_empty(), "{listed}");
+    }
+}

@@ -18,10 +18,11 @@ impl AlertsHandle {
     /// Reports what a valid group would have done after `start` and through `end`. Dropping the future cancels it.
     pub async fn backtest(&self, group: OwnedGroup, start: i64, end: i64) -> Result<BacktestReport, GroupError> {
         let count = group.spec.rules.len();
-        let rules =
-            self.compute(move || Rule::all_of(&StoredGroup::new(group, None, start, vec![None; count]))).await?;
+        let _slot = self.backtests.acquire(&group.tenant).await;
+        let compile = move |group| Rule::all_of(&StoredGroup::new(group, None, start, vec![None; count]));
+        let rules = self.within_memory(&group.tenant.clone(), None, move || compile(group)).await?;
         let mut reports = Vec::new();
-        for rule in rules.map_err(GroupError::Invalid)?.into_iter().map(Arc::new) {
+        for rule in rules.into_iter().map(Arc::new) {
             let mut backtest = Backtest::new(&rule, start, end, limits::BACKTEST_ALERTS_LISTED / count)
                 .map_err(GroupError::Invalid)?;
             let error = match self.run_backtest(&rule, &mut backtest).await {

@@ -141,11 +141,19 @@ impl Delivery {
 
     async fn store_history(&self, state: &RuleState) -> Option<Attempt> {
         let notification = state.owed_to(&self.destination).next()?;
-        let (key, body) = (
-            format!("history-{}-{}", self.id, notification.sequence),
-            history_body(&state.rule, &notification.transitions),
-        );
-        let outcome = self.term.alerts.store_records(&state.rule.tenant, key, body).await;
+        let (alerts, tenant) = (&self.term.alerts, &state.rule.tenant);
+        let store = async {
+            let requests = alerts.context.active_deletes().map_err(RuleFailure::Transient)?.of_tenants(Some(tenant));
+            let deletions =
+                alerts.context.deletions(requests).await.map_err(|error| RuleFailure::Transient(error.to_string()))?;
+            let (rule, transitions) = (state.rule.clone(), notification.transitions.clone());
+            let Some(body) = alerts.compute(tenant, move || history_body(&rule, &transitions, &deletions)).await?
+            else {
+                return Ok(());
+            };
+            alerts.store_records(tenant, format!("history-{}-{}", self.id, notification.sequence), body).await
+        };
+        let outcome = store.await;
         Some(Attempt { sequence: Some(notification.sequence), outcome })
     }
 
@@ -194,6 +202,7 @@ impl Delivery {
         // Alertmanager would take a firing alert for resolved if its end came from a clock that is behind.
         let now = alerts.context.state.time().bounds(alerts.context.env.clock.now()).latest;
         let (external, name, kind) = (alerts.external(), receiver.name.to_string(), receiver.kind);
+        let tenant = state.rule.tenant.clone();
         let format = move || {
             let payload =
                 Payload { identity: &state.rule, rule: rule.as_deref(), external: &external, receiver: &name, now };
@@ -202,7 +211,7 @@ impl Delivery {
                 message.alerts.iter().zip(lines).map(|((alert, status), lines)| payload.expand(alert, *status, &lines));
             payload.body(kind, &expanded.collect::<Vec<_>>())
         };
-        alerts.compute(format).await
+        alerts.compute(&tenant, format).await
     }
 
     async fn send(&self, request: ReceiverRequest, gate: &ReceiverGate) -> Result<(), RuleFailure> {
@@ -214,11 +223,11 @@ impl Delivery {
             // These refuse the content, so the same request would keep the later ones waiting forever.
             Ok(response) if matches!(response.status, 400 | 413 | 422) => (
                 RuleFailure::Permanent(format!("it rejected a notification with status {}", response.status)),
-                response.text,
+                String::new(),
             ),
             Ok(response) => {
                 gate.hold(response.retry_after.unwrap_or(limits::RULE_RETRY.0).min(limits::RECEIVER_RETRY_AFTER_MAX));
-                (RuleFailure::Transient(format!("it responded with status {}", response.status)), response.text)
+                (RuleFailure::Transient(format!("it responded with status {}", response.status)), String::new())
             }
             Err(ReceiverError { summary, detail }) => {
                 gate.hold(limits::RULE_RETRY.0);

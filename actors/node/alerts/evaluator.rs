@@ -172,15 +172,16 @@ impl Tasks {
     fn reconcile_groups(&mut self, table: Arc<RuleTable>) {
         let old = std::mem::replace(&mut self.table, Arc::clone(&table));
         let differs = |group: &CompiledGroup, other: Option<&Arc<CompiledGroup>>| {
-            other.is_none_or(|other| other.version != group.version)
+            other.is_none_or(|other| other.version != group.version || other.error != group.error)
         };
         for (name, group) in old.groups.iter().filter(|(name, group)| differs(group, table.groups.get(*name))) {
             self.groups.remove(name);
-            for rule in &group.rules {
+            for rule in group.rules.iter() {
                 self.state_versions.remove(&rule.identity.id);
                 metric_rules::stop(&self.term, rule);
             }
         }
+        self.state_versions.retain(|id, _| !old.suspended.contains(id));
         for (name, group) in table.groups.iter().filter(|(name, group)| differs(group, old.groups.get(*name))) {
             let (matching, metric): (Vec<_>, Vec<_>) =
                 group.rules.iter().cloned().partition(|rule| rule.is_match_rule());
@@ -224,7 +225,8 @@ impl Tasks {
             };
             tasks.deliveries.entry(destination).or_insert_with_key(start).0.notify_one();
         }
-        if rule.is_none() && (state.outbox.is_empty() || !state.alerts.is_empty()) {
+        if rule.is_none() && !self.table.suspended.contains(id) && (state.outbox.is_empty() || !state.alerts.is_empty())
+        {
             tasks.retirement = Some(self.myself.spawn_task(retire(Arc::clone(term), id.clone())));
         }
         let pending = state.alerts.iter().filter(|alert| alert.fired_at.is_none()).count() as u64;

@@ -4,16 +4,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use millpond_core::access::{StreamScope, tenant_share};
 use millpond_core::cluster::{ClusterCommand, ClusterState, Versioned};
 use millpond_core::id::ClusterVersion;
 use millpond_core::limits;
 use millpond_core::matcher::Matcher;
 use millpond_core::query::QueryError;
-use millpond_core::rules::rule::RuleQuery;
-use millpond_core::rules::stored::{self, OwnedGroup, StoredGroup, is_visible};
+use millpond_core::rules::rule::{Rule, RuleQuery};
+use millpond_core::rules::stored::{self, OwnedGroup, StoredGroup};
 
 use super::table::{CompiledGroup, RuleTable};
 use super::{AlertsHandle, RuleFailure};
+use crate::context::compiled::{CompileError, ObjectKey, Room};
 use crate::metadata::catalogue::{CatalogueError, update_catalogue};
 
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +38,16 @@ impl From<RuleFailure> for GroupError {
     }
 }
 
+impl From<CompileError> for GroupError {
+    fn from(error: CompileError) -> Self {
+        match error {
+            CompileError::Invalid(why) => Self::Invalid(why),
+            CompileError::TooLarge { .. } => Self::Invalid(format!("the group is too large, because {error}")),
+            CompileError::Panicked => Self::Unavailable(error.to_string()),
+        }
+    }
+}
+
 impl From<CatalogueError> for GroupError {
     fn from(error: CatalogueError) -> Self {
         if let CatalogueError::Refused(why) = error { Self::Invalid(why) } else { Self::Unavailable(error.to_string()) }
@@ -46,9 +58,11 @@ impl From<CatalogueError> for GroupError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PutMode {
     Replace,
+    /// Like `Replace`, but an existing group also gets the new selector.
+    ReplaceSelector,
     /// An existing group is kept.
     Create,
-    /// Like `Create`, but the group may name receivers that are not configured yet.
+    /// Like `Create`, but the group may name receivers that are not configured yet, and exceed its tenant's quota.
     Restore,
 }
 
@@ -64,7 +78,7 @@ impl GroupVisibility {
     pub(super) fn groups(&self, table: &RuleTable) -> Vec<Arc<CompiledGroup>> {
         let includes = |group: &OwnedGroup| {
             self.tenants.as_ref().is_none_or(|tenants| tenants.contains(&group.tenant))
-                && is_visible(&group.selector, &self.selector)
+                && StreamScope(&self.selector).includes(&group.selector)
         };
         let mut groups: Vec<_> = table.groups.values().filter(|group| includes(&group.owned)).cloned().collect();
         groups.sort_by_cached_key(|group| {
@@ -86,12 +100,34 @@ impl AlertsHandle {
         Ok(visibility.groups(&self.current_rules().await?.1))
     }
 
+    /// Runs work that compiles a group, and stops it when it needs more than the tenant has left without the group `name`. Without a
+    /// name, it may take as much as a tenant can have.
+    pub(super) async fn within_memory<T: Send + 'static, E: ToString>(
+        &self,
+        tenant: &str,
+        name: Option<String>,
+        compile: impl FnOnce() -> Result<T, E> + Send + 'static,
+    ) -> Result<T, GroupError> {
+        let (key, compiled) = (
+            ObjectKey { tenant: tenant.to_owned(), name: name.clone().unwrap_or_default(), version: 0 },
+            Arc::clone(&self.context.memory.compiled),
+        );
+        let room = if name.is_some() { Room::New } else { Room::Alone };
+        Ok(self.compute(tenant, move || compiled.rules.measure(&key, room, compile)).await??.0)
+    }
+
     /// Stores a valid group, and returns warnings for its author. A group that exists keeps its selector, because its receivers may not be
-    /// meant to see more.
-    pub async fn put_group(&self, group: OwnedGroup, mode: PutMode) -> Result<Vec<String>, GroupError> {
+    /// meant to see more. `caller` is the selector of whoever asks.
+    pub async fn put_group(
+        &self,
+        group: OwnedGroup,
+        caller: &[Matcher],
+        mode: PutMode,
+    ) -> Result<Vec<String>, GroupError> {
         let mut warnings = self.check_receivers(&group, mode)?;
+        let _admission = self.context.memory.compiled.admission.acquire(&group.tenant).await;
         let (key, spec) = (group.key(), group.spec.clone());
-        let kinds = self.compute(move || {
+        let kinds = self.compute(&group.tenant, move || {
             let queries: Vec<_> = spec.rules.iter().map(RuleQuery::parse).collect();
             let is_match = queries.iter().map(|query| matches!(query, Ok(RuleQuery::Match { .. })));
             (is_match.collect::<Vec<_>>(), queries.iter().flatten().any(RuleQuery::uses_unicode))
@@ -108,18 +144,30 @@ impl AlertsHandle {
             }
             let old = cluster.catalogue().get::<StoredGroup>(&key).map_err(RuleFailure::from)?;
             match old.as_ref().map(|old| &old.value.group) {
-                Some(old) if !is_visible(&old.selector, &group.selector) => return Err(GroupError::OtherAuthor),
+                Some(old) if !StreamScope(caller).includes(&old.selector) => return Err(GroupError::OtherAuthor),
                 Some(old) if *old == group => return Ok(None),
-                Some(_) if mode != PutMode::Replace => return Err(GroupError::Exists),
-                Some(_) | None => check_room(&table, &group)?,
+                Some(_) if matches!(mode, PutMode::Create | PutMode::Restore) => return Err(GroupError::Exists),
+                Some(_) | None => check_room(&table, &group, mode)?,
             }
-            let selector = old.as_ref().map_or(&group.selector, |old| &old.value.group.selector).clone();
-            is_narrower.store(!is_visible(&group.selector, &selector), Ordering::Relaxed);
+            let selector = old
+                .as_ref()
+                .filter(|_| mode != PutMode::ReplaceSelector)
+                .map_or(&group.selector, |old| &old.value.group.selector)
+                .clone();
+            is_narrower.store(!StreamScope(&selector).includes(&group.selector), Ordering::Relaxed);
             let new = self.prepare(&OwnedGroup { selector, ..group.clone() }, old.as_ref(), &is_match).await?;
-            Ok(Some(old.map_or_else(|| ClusterCommand::create_object(&key, &new), |old| old.replace(&new))))
+            let command = old.map_or_else(|| ClusterCommand::create_object(&key, &new), |old| old.replace(&new));
+            if mode == PutMode::Restore {
+                return Ok(Some(command));
+            }
+            self.within_memory(&group.tenant, Some(key.clone()), move || Rule::all_of(&new).map(drop)).await?;
+            Ok(Some(cluster.within_quota([group.tenant.clone()], command)))
         };
         update_catalogue(&self.context, self.current_rules().await?.0, decide).await?;
-        let kept = "the group keeps its selector, which is narrower than yours; to change that, delete the group first";
+        if mode == PutMode::Restore {
+            warnings.extend(self.current_rules().await?.1.groups.get(&key).and_then(|stored| stored.warning()));
+        }
+        let kept = "the group keeps its selector, which is narrower than yours; to change that, use `millpond rules apply --selector`";
         warnings.extend(is_narrower.into_inner().then(|| kept.to_owned()));
         Ok(warnings)
     }
@@ -180,7 +228,9 @@ impl AlertsHandle {
             .get::<StoredGroup>(&group.key())
             .map_err(RuleFailure::from)?
         {
-            Some(stored) if !is_visible(&stored.value.group.selector, selector) => Err(GroupError::OtherAuthor),
+            Some(stored) if !StreamScope(selector).includes(&stored.value.group.selector) => {
+                Err(GroupError::OtherAuthor)
+            }
             stored => Ok(stored.as_ref().map(Versioned::remove)),
         };
         let cluster = self.context.state.cluster().current();
@@ -188,17 +238,21 @@ impl AlertsHandle {
     }
 }
 
-fn check_room(table: &RuleTable, group: &OwnedGroup) -> Result<(), GroupError> {
+fn check_room(table: &RuleTable, group: &OwnedGroup, mode: PutMode) -> Result<(), GroupError> {
     let key = group.key();
     // An empty group also takes a place in the catalogue.
     let size = |group: &OwnedGroup| group.spec.rules.len().max(1);
     let others = || table.groups.iter().filter(|(name, _)| **name != key).map(|(_, other)| &other.owned);
     let of_tenant: usize = others().filter(|other| other.tenant == group.tenant).map(size).sum();
-    for (owner, count, max) in [
-        ("a tenant", of_tenant, limits::RULES_PER_TENANT_MAX),
-        ("the cluster", others().map(size).sum(), limits::RULES_MAX),
-    ] {
-        if count + size(group) > max {
+    let rest = others().map(size).sum::<usize>() - of_tenant;
+    let share = if mode == PutMode::Restore {
+        limits::RULES_MAX.saturating_sub(rest) as u64
+    } else {
+        tenant_share(limits::RULES_MAX as u64, rest as u64)
+    };
+    let before = table.groups.get(&key).map_or(0, |old| size(&old.owned));
+    for (owner, max) in [("a tenant", limits::RULES_PER_TENANT_MAX as u64), ("beside the others, this tenant", share)] {
+        if size(group) > before && (of_tenant + size(group)) as u64 > max {
             return Err(GroupError::Invalid(format!("{owner} may have at most {max} rules; delete some first")));
         }
     }

@@ -51,11 +51,19 @@ async fn follow(
     let mut state = term.state(&rule.identity)?;
     let mut stored = state.offsets.clone().or_else(|| rule.origin.offsets.clone()).unwrap_or_default();
     let (mut batch, mut stored_at, mut lost) = (MatchBatch::new(stored.clone()), Instant::now(), None);
+    let mut deletes = term.deletes_of(&rule.identity.tenant)?;
     loop {
         // The evaluator owns the sender, and stops this task before it drops that.
         drop(ends.changed().await);
         let (began, targets) = (Instant::now(), ends.borrow_and_update().clone());
         let mut failure = read(term, rule, &targets, &mut batch).await;
+        let earlier = std::mem::replace(&mut deletes, term.deletes_of(&rule.identity.tenant)?);
+        if !batch.is_empty() && deletes.iter().any(|version| !earlier.contains(version)) {
+            // The batch may have values of records that are deleted now. Reading them again leaves those out.
+            batch = MatchBatch::new(stored.clone());
+            ends.mark_changed();
+            continue;
+        }
         if matches!(failure, Some(RuleFailure::Query(QueryError::Removed { .. }))) {
             lost = failure.clone().map(|failure| (failure, began));
         }

@@ -9,10 +9,12 @@
 //! | `evaluator`, `term` | start and stop the tasks below, and hold what they share |
 //! | `metric_rules`, `match_rules` | evaluate rules |
 //! | `delivery`, `lines` | send notifications, with sample lines |
+//! | `erasure` | apply a delete request to the rules' states |
 //! | `status`, `report`, `backtest` | answer users |
 
 mod backtest;
 mod delivery;
+mod erasure;
 mod evaluator;
 pub mod groups;
 mod lines;
@@ -41,6 +43,7 @@ use millpond_core::rules::records::hidden_from_rule;
 use millpond_core::rules::rule::{External, Rule};
 use millpond_core::{limits, mutant};
 
+pub use self::erasure::erase;
 use self::status::StatusBoard;
 use self::table::RuleTable;
 use crate::context::NodeContext;
@@ -48,7 +51,7 @@ use crate::ingest::{IngestAdmission, IngestStatus, RetryDetection, SubmissionCon
 use crate::metadata;
 use crate::query::running::{CancelledByOperator, QueryDescription, QueryOutcome, QueryText};
 use crate::query::{QueryAdmission, QueryRequest, QueryScope};
-use crate::runtime::env::ThreadPoolKind;
+use crate::runtime::tenant_slots::TenantSlots;
 
 /// The supervisor's name in the supervision tree.
 pub const SUPERVISOR: &str = "alerts";
@@ -61,6 +64,7 @@ pub struct AlertsHandle {
     ingest: IngestAdmission,
     table: Arc<tokio::sync::Mutex<Arc<RuleTable>>>,
     statuses: Arc<StatusBoard>,
+    backtests: TenantSlots,
 }
 
 /// The reason why a rule was not evaluated or a notification not delivered.
@@ -102,7 +106,14 @@ impl From<UndecodableObject> for RuleFailure {
 impl AlertsHandle {
     pub fn new(context: &NodeContext, queries: &QueryAdmission, ingest: &IngestAdmission) -> Self {
         let (context, queries, ingest) = (context.clone(), queries.clone(), ingest.clone());
-        Self { context, queries, ingest, table: Arc::default(), statuses: Arc::default() }
+        Self {
+            context,
+            queries,
+            ingest,
+            table: Arc::default(),
+            statuses: Arc::default(),
+            backtests: TenantSlots::new(limits::BACKTESTS_PER_TENANT_MAX),
+        }
     }
 
     /// Returns the median clock of the cluster. A node whose own clock is ahead would evaluate windows that have no records yet.
@@ -122,14 +133,15 @@ impl AlertsHandle {
         External { url, labels: settings.external_labels.clone() }
     }
 
-    /// Runs work that may take too long for the async threads, such as compiling a large group.
+    /// Runs a tenant's work that may take too long for the async threads, such as compiling a large group.
     pub async fn compute<T: Send + 'static>(
         &self,
+        tenant: &str,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, RuleFailure> {
         self.context
             .env
-            .compute(ThreadPoolKind::Work, work)
+            .compute_for(tenant, work)
             .await
             .ok_or_else(|| RuleFailure::Permanent("work on a rule panicked; see the server log".to_owned()))
     }
@@ -164,7 +176,7 @@ impl AlertsHandle {
     async fn store_records(&self, tenant: &str, key: String, body: Vec<u8>) -> Result<(), RuleFailure> {
         let transient = |why: &str| RuleFailure::Transient(format!("cannot store records: {why}"));
         let permanent = |why: &str| RuleFailure::Permanent(format!("cannot store records: {why}"));
-        let reservation = self.ingest.admit(body.len()).map_err(transient)?;
+        let reservation = self.ingest.admit(Some(tenant), body.len()).map_err(transient)?;
         let content = SubmissionContent::Client {
             tenant: tenant.into(),
             kind: RequestBodyFormat::LokiJson,

@@ -1,11 +1,14 @@
 //! Reports rules and alerts in Prometheus's format, and their history.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use millpond_api::rules::{
     AlertEvent, AlertHistory, AlertReport, AlertState, AlertingReport, DeliveryReport, GroupReport, RuleHealth,
     RuleReport, RuleType,
 };
+use millpond_core::access::StreamScope;
 use millpond_core::cluster::Catalogue;
 use millpond_core::config::AlertSettings;
 use millpond_core::limits;
@@ -17,7 +20,6 @@ use millpond_core::rules::payload::NO_TIME;
 use millpond_core::rules::records::HistoryEntry;
 use millpond_core::rules::rule::{External, Rule};
 use millpond_core::rules::state::{Destination, RuleState};
-use millpond_core::rules::stored::is_visible;
 use millpond_core::time::{nanos, to_rfc3339};
 
 use super::groups::{GroupError, GroupVisibility};
@@ -49,7 +51,19 @@ pub(super) fn rule_type(rule: &Rule) -> RuleType {
     if rule.spec.is_recording { RuleType::Recording } else { RuleType::Alerting }
 }
 
-struct Reporter {
+pub(super) fn too_long() -> GroupError {
+    let why =
+        "the list is too long for this node's memory; ask for one namespace or group, or add `exclude_alerts=true`";
+    GroupError::Invalid(why.to_owned())
+}
+
+/// Builds a report. That takes long, so it is left to a worker thread.
+#[derive(Debug)]
+pub struct Reporter {
+    groups: Vec<Arc<CompiledGroup>>,
+    warnings: Vec<String>,
+    /// The bytes that further alerts may take.
+    room: Cell<u64>,
     filter: RuleFilter,
     catalogue: Catalogue,
     statuses: RuleStatuses,
@@ -59,12 +73,7 @@ struct Reporter {
 }
 
 impl AlertsHandle {
-    /// Returns the visible groups with the state of their rules, and warnings.
-    pub async fn report(
-        &self,
-        visibility: &GroupVisibility,
-        filter: RuleFilter,
-    ) -> Result<(Vec<GroupReport>, Vec<String>), GroupError> {
+    pub async fn reporter(&self, visibility: &GroupVisibility, filter: RuleFilter) -> Result<Reporter, GroupError> {
         let (cluster, table) = self.current_rules().await?;
         let groups = visibility.groups(&table);
         let statuses = if groups.is_empty() {
@@ -73,18 +82,17 @@ impl AlertsHandle {
             self.fetch_statuses(visibility.tenants.as_ref()).await
         };
         let warning = statuses.as_ref().err().map(|why| format!("the health of the rules is unknown: {why}"));
-        let reporter = Reporter {
+        Ok(Reporter {
+            warnings: warning.into_iter().chain(groups.iter().filter_map(|group| group.warning())).collect(),
+            groups,
+            room: Cell::new(self.context.memory.plan.listing()),
             filter,
             catalogue: cluster.catalogue().clone(),
             statuses: statuses.unwrap_or_default(),
             settings: self.context.config().cluster.alerts.clone(),
             external: self.external(),
             now: self.now(),
-        };
-        let reports = move || {
-            groups.iter().filter_map(|group| reporter.group(group).transpose()).collect::<Result<_, RuleFailure>>()
-        };
-        Ok((self.compute(reports).await??, warning.into_iter().collect()))
+        })
     }
 
     /// Returns the newest `limit` events of the history that `logs` selects in [start, end).
@@ -100,8 +108,9 @@ impl AlertsHandle {
         let event = move |record: &ResultRecord| {
             let entry = HistoryEntry::of(record)?;
             // A client can write to the stream, and must not learn the query of a rule that it cannot see.
-            let is_own = |rule: &&std::sync::Arc<Rule>| {
-                rule.identity.tenant == *record.tenant && is_visible(&rule.identity.selector, &visibility.selector)
+            let is_own = |rule: &&Arc<Rule>| {
+                rule.identity.tenant == *record.tenant
+                    && StreamScope(&visibility.selector).includes(&rule.identity.selector)
             };
             Some(AlertEvent {
                 time: time(record.timestamp),
@@ -131,7 +140,13 @@ impl AlertsHandle {
 }
 
 impl Reporter {
-    fn group(&self, CompiledGroup { owned, rules, .. }: &CompiledGroup) -> Result<Option<GroupReport>, RuleFailure> {
+    /// Returns the visible groups with the state of their rules, and warnings.
+    pub fn build(self) -> Result<(Vec<GroupReport>, Vec<String>), GroupError> {
+        let groups = self.groups.iter().filter_map(|group| self.group(group).transpose()).collect::<Result<_, _>>()?;
+        Ok((groups, self.warnings))
+    }
+
+    fn group(&self, CompiledGroup { owned, rules, .. }: &CompiledGroup) -> Result<Option<GroupReport>, GroupError> {
         let filter = &self.filter;
         let is_selected = |rule: &Rule| {
             selects(&filter.names, &rule.spec.name) && filter.kind.is_none_or(|kind| kind == rule_type(rule))
@@ -159,7 +174,7 @@ impl Reporter {
         }))
     }
 
-    fn rule(&self, rule: &Rule) -> Result<RuleReport, RuleFailure> {
+    fn rule(&self, rule: &Rule) -> Result<RuleReport, GroupError> {
         let unknown = RuleStatus::default();
         let status = self.statuses.get(&rule.identity.id).unwrap_or(&unknown);
         Ok(RuleReport {
@@ -179,11 +194,12 @@ impl Reporter {
         })
     }
 
-    fn alerting(&self, rule: &Rule, status: &RuleStatus) -> Result<AlertingReport, RuleFailure> {
+    fn alerting(&self, rule: &Rule, status: &RuleStatus) -> Result<AlertingReport, GroupError> {
         let identity = &rule.identity;
         let mut state = self
             .catalogue
-            .get::<RuleState>(&identity.id)?
+            .get::<RuleState>(&identity.id)
+            .map_err(RuleFailure::from)?
             .map_or_else(|| RuleState::new(identity.clone()), |stored| stored.value);
         let shown_for = rule.schedule.interval.max(nanos(limits::ALERT_HOLD));
         state.alerts.retain(|alert| alert.matched.is_none() || self.now - alert.active_at < shown_for);
@@ -211,14 +227,14 @@ impl Reporter {
                 .iter()
                 .filter(|_| !self.filter.excludes_alerts)
                 .map(|alert| self.alert(rule, alert))
-                .collect(),
+                .collect::<Result<_, _>>()?,
             is_match_rule: rule.is_match_rule(),
             receivers: destinations.iter().map(delivery).collect(),
         })
     }
 
-    fn alert(&self, rule: &Rule, alert: &Alert) -> AlertReport {
-        AlertReport {
+    fn alert(&self, rule: &Rule, alert: &Alert) -> Result<AlertReport, GroupError> {
+        let report = AlertReport {
             labels: alert.labels.clone(),
             annotations: rule.annotations(alert, &[], &self.external),
             state: alert_state(alert),
@@ -226,7 +242,12 @@ impl Reporter {
             keep_firing_since: alert.keep_firing_since.map(time),
             value: value_text(alert.value),
             link: rule.link(alert),
-        }
+        };
+        // It is in memory as these values and as JSON.
+        let pairs = report.labels.iter().chain(&report.annotations);
+        let bytes = 2 * (report.link.len() + pairs.map(|(name, value)| name.len() + value.len()).sum::<usize>());
+        self.room.set(self.room.get().checked_sub(bytes as u64).ok_or_else(too_long)?);
+        Ok(report)
     }
 }
 

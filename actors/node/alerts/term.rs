@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use millpond_core::cluster::{Catalogue, CatalogueValue, ClusterCommand, Versioned};
-use millpond_core::id::RaftIndex;
+use millpond_core::cluster::{Catalogue, CatalogueValue, ClusterCommand, ClusterState, QuotaKind, Versioned};
+use millpond_core::id::{ClusterVersion, RaftIndex};
 use millpond_core::limits;
+use millpond_core::rules::alerts::Change;
 use millpond_core::rules::rule::RuleIdentity;
 use millpond_core::rules::shortened;
 use millpond_core::rules::state::{Destination, Evaluated, RuleState};
-use millpond_core::rules::stored::tenant_prefix;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;
@@ -22,7 +22,7 @@ use super::delivery::ReceiverGate;
 use super::metrics::AlertMetrics;
 use super::{AlertsHandle, RuleFailure};
 use crate::metadata::catalogue::{CatalogueError, change_catalogue};
-use crate::runtime::supervision::lock_unpoisoned;
+use crate::runtime::tenant_slots::TenantSlots;
 
 /// The number of rules whose states can change at once.
 const STATE_LOCKS: usize = 64;
@@ -31,20 +31,21 @@ const STATE_LOCKS: usize = 64;
 #[derive(Debug)]
 pub(super) struct QuerySlots {
     all: Arc<Semaphore>,
-    tenants: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+    tenants: TenantSlots,
 }
 
 impl Default for QuerySlots {
     fn default() -> Self {
-        Self { all: Arc::new(Semaphore::new(limits::RULE_QUERIES_MAX)), tenants: Mutex::default() }
+        Self {
+            all: Arc::new(Semaphore::new(limits::RULE_QUERIES_MAX)),
+            tenants: TenantSlots::new(limits::RULE_QUERIES_PER_TENANT_MAX),
+        }
     }
 }
 
 impl QuerySlots {
     pub(super) async fn acquire(&self, tenant: &str) -> [OwnedSemaphorePermit; 2] {
-        let new = || Arc::new(Semaphore::new(limits::RULE_QUERIES_PER_TENANT_MAX));
-        let own = Arc::clone(lock_unpoisoned(&self.tenants).entry(tenant.to_owned()).or_insert_with(new));
-        let own = own.acquire_owned().await.expect("the semaphore is never closed");
+        let own = self.tenants.acquire(tenant).await;
         [own, Arc::clone(&self.all).acquire_owned().await.expect("the semaphore is never closed")]
     }
 }
@@ -91,6 +92,12 @@ impl Term {
         Ok(self.stored_state(&rule.id)?.map_or_else(|| RuleState::new(rule.clone()), |stored| stored.value))
     }
 
+    /// Returns the versions of the tenant's delete requests that hide records.
+    pub(super) fn deletes_of(&self, tenant: &str) -> Result<Vec<RaftIndex>, RuleFailure> {
+        let active = self.alerts.context.active_deletes().map_err(RuleFailure::Transient)?;
+        Ok(active.of_tenants(Some(tenant)).iter().map(|request| request.version).collect())
+    }
+
     async fn lock(&self, id: &str) -> tokio::sync::MutexGuard<'_, ()> {
         self.locks[xxh3_64(id.as_bytes()) as usize % STATE_LOCKS].lock().await
     }
@@ -126,30 +133,27 @@ impl Term {
         if state.generation != generation {
             return Err(superseded());
         }
-        if evaluated.alerts.len() > state.alerts.len() {
-            self.check_room(&rule.tenant)?;
-        }
-        let config = self.alerts.context.config();
+        let (cluster, config) = (self.alerts.context.state.cluster().current(), self.alerts.context.config());
+        // An alert can always end, and a match rule can always move on.
+        let is_gaining =
+            evaluated.transitions.iter().any(|it| !matches!(it.change, Change::Resolved | Change::Cancelled));
+        let has_quotas = cluster.version() >= ClusterVersion::RECOVERY;
+        let room = if state.outbox.is_empty() && has_quotas {
+            usize::MAX
+        } else {
+            room(&cluster, rule, is_gaining && !has_quotas)?
+        };
         state.rule = rule.clone();
-        let dropped = state.record(evaluated, &config.cluster.alerts.selected(&rule.tenant, &rule.receivers));
+        let dropped = state.record(evaluated, &config.cluster.alerts.selected(&rule.tenant, &rule.receivers), room);
         let dropped = dropped.map_err(|error| RuleFailure::Permanent(error.to_string()))?;
         let (version, command) = match stored {
             Some(stored) => (stored.version, stored.replace(&state)),
             None => (RaftIndex(0), ClusterCommand::create_object(&rule.id, &state)),
         };
+        let command = if is_gaining { cluster.within_quota([rule.tenant.clone()], command) } else { command };
         self.commit::<RuleState>(&rule.id, version, command).await?;
         for destination in dropped.iter().flat_map(|notification| &notification.owed) {
             self.dropped(rule, destination, 1, "too many are waiting");
-        }
-        Ok(())
-    }
-
-    fn check_room(&self, tenant: &str) -> Result<(), RuleFailure> {
-        let (catalogue, max) = (self.catalogue(), limits::RULE_STATE_BYTES_PER_TENANT_MAX);
-        let bytes = |prefix: &str| catalogue.list::<RuleState>(prefix).map(|(.., bytes)| bytes).sum::<usize>();
-        if bytes(&tenant_prefix(tenant)) > max || bytes("") > limits::CATALOGUE_BYTES_PER_KIND_MAX {
-            let why = "there is no room for more alerts; aggregate the rules with the most alerts, or repair the receivers that are down";
-            return Err(RuleFailure::Transient(why.to_owned()));
         }
         Ok(())
     }
@@ -188,6 +192,21 @@ impl Term {
             tracing::warn!(name: "rule_failed", tenant, namespace, group, rule = name, "a rule failed; `millpond rules list` shows why");
         }
     }
+}
+
+/// Returns the size beyond which a rule's state drops waiting notifications. They may fill half of the tenant's room, so that a receiver
+/// that is down leaves the rest to new alerts. If `needs_room`, it fails when all is taken.
+fn room(cluster: &ClusterState, rule: &RuleIdentity, needs_room: bool) -> Result<usize, RuleFailure> {
+    let (usage, tenant) = (cluster.usage(QuotaKind::RuleState), &rule.tenant);
+    let (used, max) =
+        (usage.of(tenant).bytes, cluster.quota(QuotaKind::RuleState, tenant).bytes.min(usage.share(tenant).bytes));
+    if needs_room && used > max {
+        let why = "there is no room for more alerts; aggregate the rules with the most alerts";
+        return Err(RuleFailure::Transient(why.to_owned()));
+    }
+    let own: usize = cluster.catalogue().list::<RuleState>(&rule.id).map(|(.., bytes)| bytes).sum();
+    let room = usize::try_from((max / 2 + own as u64).saturating_sub(used)).unwrap_or(usize::MAX);
+    Ok(room.max(limits::RULE_STATE_BYTES_KEPT))
 }
 
 /// Returns the name of a destination in metrics and logs. No receiver can have that of the history.

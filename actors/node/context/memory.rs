@@ -11,7 +11,9 @@ use millpond_core::memory::NodeMemoryLimits;
 use millpond_core::storage::index_cache::IndexCache;
 use prometheus_client::metrics::MetricType;
 
+use super::compiled::CompiledObjects;
 use crate::runtime::metrics::Metrics;
+use crate::runtime::tenant_slots::TenantSlots;
 
 /// The memory pools of one node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -27,11 +29,17 @@ pub struct MemoryPools {
     pub indexes: IndexCache,
     /// The memory of the cache of per-segment query results. The cache enforces the capacity itself.
     pub results: MemoryPool,
+    /// The memory of stored objects that are compiled, or listed in a response. Queries get that much less.
+    pub objects: MemoryPool,
+    pub compiled: Arc<CompiledObjects>,
+    /// Lets a tenant have one large list of its objects in memory.
+    pub listings: TenantSlots,
 }
 
 impl MemoryPools {
     pub fn new(plan: NodeMemoryLimits) -> Self {
-        let [requests, queries, frames] = [plan.requests, plan.queries, plan.frames].map(MemoryPool::new);
+        let [requests, queries, frames, objects] =
+            [plan.requests, plan.queries, plan.frames, plan.compiled()].map(MemoryPool::new);
         Self {
             plan,
             requests,
@@ -39,7 +47,16 @@ impl MemoryPools {
             frames,
             indexes: IndexCache::new(plan.indexes),
             results: MemoryPool::new(plan.results),
+            compiled: Arc::new(CompiledObjects::new(&objects)),
+            objects,
+            listings: TenantSlots::new(1),
         }
+    }
+
+    /// Returns the memory that stored objects leave to queries. A few of them are part of the process's own memory.
+    pub fn left_for_queries(&self) -> u64 {
+        let lent = self.objects.used().saturating_sub(limits::PROCESS_MEMORY_BYTES_MIN / 8);
+        self.queries.planned().saturating_sub(lent.min(self.plan.lendable()))
     }
 
     /// Registers gauges for the capacity and usage of each pool.
@@ -60,6 +77,13 @@ impl MemoryPools {
         };
         per_pool("memory_planned_bytes", "Capacity of a memory pool", MemoryPool::planned, IndexCache::capacity);
         per_pool("memory_used_bytes", "Bytes reserved in a memory pool", MemoryPool::used, IndexCache::used);
+        let (objects, compiled) = (self.objects.clone(), Arc::clone(&self.compiled));
+        let help = "Query memory that compiled or listed rules, pipelines, delete requests and feeds take";
+        metrics.gauge("stored_objects_memory_bytes", help, move || Some(objects.used()));
+        metrics.gauge("stored_objects_unusable", "Stored objects that this node could not compile", move || {
+            let CompiledObjects { rules, pipelines, deletes, feeds, .. } = &*compiled;
+            Some((rules.unusable() + pipelines.unusable() + deletes.unusable() + feeds.unusable()) as u64)
+        });
         let indexes = self.indexes.clone();
         let help = "Segment and bundle indexes read from disk because they were not cached";
         metrics.sampled("index_cache_loads", help, MetricType::Counter, move || vec![([], indexes.loads())]);

@@ -1,5 +1,7 @@
 //! The handles that all actors of one node share. They are created once at boot and are cheap to clone.
 
+pub mod compiled;
+pub mod deletions;
 pub mod group_dir;
 pub mod memory;
 pub mod messages;

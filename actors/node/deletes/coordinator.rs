@@ -4,15 +4,18 @@
 //! Every change names the version that it replaces, so a deposed leader or a concurrent cancellation cannot be overwritten.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use millpond_core::cluster::{ClusterState, Decoy, ErasureWaits, StorageReports, Versioned};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
 use millpond_core::id::{ClusterVersion, RaftIndex, ShardId};
 use millpond_core::limits;
+use millpond_core::query::deletion::Deletion;
 use millpond_core::time::nanos;
 use tokio::time::Instant;
 
 use super::rules;
+use crate::alerts;
 use crate::backup::rollback::{self, DecoyWait, RollbackSign};
 use crate::backup::saver::DeleteSaver;
 use crate::context::retention_policy::settled::Recorder;
@@ -180,11 +183,14 @@ impl Coordinator {
     ) -> Result<Option<DeleteStage>, String> {
         Ok(match &request.stage {
             DeleteStage::Hidden(selection) => {
+                // From the next stage on, it could not be cancelled any more.
+                compiled(worker, name).await?;
                 let fences = fence_all(worker.context(), *version, &request.tenant).await?;
                 let through = fences.iter().map(|fence| fence.position.index).collect();
                 Some(DeleteStage::Erasing { selection: selection.clone(), through })
             }
             DeleteStage::Erasing { through, .. } if cluster.is_erased(*version, earlier, &self.earlier) => {
+                alerts::erase(worker.context(), &request.tenant, compiled(worker, name).await?, now).await?;
                 // The next stage drops the query, without which a restore or an attachment would bring the records back.
                 let erased = *self.erased_since.entry(*version).or_insert_with(Instant::now);
                 let is_saved = self.saver.save(worker.context(), &worker.myself, Some(erased))?;
@@ -204,6 +210,12 @@ impl Coordinator {
             DeleteStage::Erasing { .. } | DeleteStage::Purging { .. } | DeleteStage::Done { .. } => None,
         })
     }
+}
+
+async fn compiled(worker: &Worker, id: &str) -> Result<Arc<Deletion>, String> {
+    let active = worker.context().active_deletes()?;
+    let request = active.hiding.get(id).ok_or_else(|| format!("the delete request {id} has just changed"))?;
+    worker.context().deletion(request).await.map_err(|error| error.to_string())
 }
 
 /// Returns true if the tier needs no description, or this node has published one that `suffices`.

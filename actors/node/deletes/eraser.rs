@@ -111,7 +111,7 @@ impl Job for Eraser {
         if self.rules.0 != inputs {
             self.rules = (inputs, worker.storage.freeing_rules());
         }
-        let Ok(deletes) = context.state.deletes().active() else { return false };
+        let Ok(deletes) = context.active_deletes() else { return false };
         if deletes.erasing.is_empty() && self.rules.1.is_empty() {
             self.replicas.clear();
             return false;
@@ -171,9 +171,10 @@ impl ReplicaEraser {
         if is_marked && (marked.tier_erased >= version || !worker.leads(shard)) {
             return Ok(());
         }
+        let erasing = deletes.hiding.values().filter(|request| request.is_erasing()).cloned().collect();
+        let to_erase = worker.context().deletions(erasing).await.map_err(JobError::failed)?;
         let wanted = |entry: &ListEntry| -> Wanted {
-            let overlapping =
-                deletes.to_erase.iter().filter(|deletion| deletion.overlaps(shard, &entry.meta().summary()));
+            let overlapping = to_erase.iter().filter(|deletion| deletion.overlaps(shard, &entry.meta().summary()));
             (overlapping.cloned().collect(), version.0)
         };
         self.for_deletes.erase_all(worker, shard, &mut self.has_leftovers, wanted).await?;

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use futures_util::future::join;
 use millpond_core::backup::{SavedDelete, mixed_until};
 use millpond_core::cluster::{
-    ClusterCommand, ClusterCommandError, ClusterState, Recovery, StorageReports, UndecodableObject, Versioned,
+    ClusterCommand, ClusterCommandError, ClusterState, QuotaKind, Recovery, StorageReports, UndecodableObject,
+    Versioned,
 };
 use millpond_core::deletion::{DeleteRequest, DeleteSelection, DeleteStage, Dialect, OriginalEnds};
 use millpond_core::id::{ClusterVersion, RaftIndex};
@@ -25,10 +26,11 @@ use millpond_core::time::nanos;
 use tokio::time::{sleep, timeout};
 
 use crate::backup::deletes::save_everywhere;
-use crate::context::state::LEADER_POLL;
+use crate::context::compiled::{CompileError, Room};
+use crate::context::state::{HidingRequest, LEADER_POLL};
 use crate::maintenance::StorageHandle;
 use crate::maintenance::control::fence_all;
-use crate::metadata::catalogue::change_catalogue;
+use crate::metadata::catalogue::{CatalogueError, change_catalogue};
 
 /// What a client asks to delete. The caller has authorized it.
 #[derive(Clone, Debug)]
@@ -57,6 +59,9 @@ pub enum DeleteError {
         "{what} already has {max} unfinished delete requests; wait for one to finish, or combine several in one query"
     )]
     TooMany { what: &'static str, max: usize },
+    /// The tenant's quota or memory has no room for it.
+    #[error("{0}")]
+    NoRoom(String),
     #[error("there is no delete request {id}")]
     NotFound { id: String },
     #[error(
@@ -89,19 +94,31 @@ pub enum StoreDelivery {
     Pending,
 }
 
-fn check_query(request: &DeleteRequest, selection: &DeleteSelection) -> Result<(), DeleteError> {
-    if selection.query.len() > limits::DELETE_QUERY_BYTES_MAX {
-        return Err(DeleteError::TooLong { bytes: selection.query.len() });
+/// Checks the limits of a cluster that has no quotas yet.
+fn check_room(cluster: &ClusterState, tenant: &str) -> Result<(), DeleteError> {
+    if cluster.version() < ClusterVersion::TIERING {
+        return Err(DeleteError::UpgradeUnfinished);
     }
-    Ok(Deletion::of_request(request, selection).map(drop)?)
+    if cluster.version() >= ClusterVersion::RECOVERY {
+        return Ok(());
+    }
+    let usage = cluster.usage(QuotaKind::Delete);
+    if usage.of(tenant).objects >= limits::DELETES_OPEN_PER_TENANT_MAX as u64 {
+        return Err(DeleteError::TooMany { what: "this tenant", max: limits::DELETES_OPEN_PER_TENANT_MAX });
+    }
+    if usage.by_owner.values().map(|own| own.objects).sum::<u64>() >= limits::DELETES_OPEN_MAX as u64 {
+        return Err(DeleteError::TooMany { what: "the cluster", max: limits::DELETES_OPEN_MAX });
+    }
+    Ok(())
 }
 
 impl StorageHandle {
     /// Creates a request and returns its ID. Its records are hidden on return.
     pub async fn create_delete(&self, new: NewDelete) -> Result<(String, StoreDelivery), DeleteError> {
         let NewDelete { tenant, requested_by, query, restriction, start, end } = new;
-        let (query, dialect) = self.with_meaning(query).await?;
-        let created = self.now();
+        let (query, dialect) = self.with_meaning(&tenant, query).await?;
+        let _admission = self.context.memory.compiled.admission.acquire(&tenant).await;
+        let (created, id) = (self.now(), format!("{:016x}", self.context.env.random.next_u64()));
         let (erase_at, deadline) = self.times_from(created);
         let mut selection = DeleteSelection { query, restriction, ends: Vec::new(), original: None, dialect };
         let mut request = DeleteRequest {
@@ -115,19 +132,57 @@ impl StorageHandle {
             deadline,
             stage: DeleteStage::Hidden(selection.clone()),
         };
-        check_query(&request, &selection)?;
-        self.check_room(&request.tenant).await?;
+        self.check_query(&id, request.clone()).await?;
+        let cluster = self.current_cluster().await?;
+        check_room(&cluster, &request.tenant)?;
         let ends = fence_all(&self.context, RaftIndex(0), "").await.map_err(DeleteError::Unavailable)?;
         selection.ends = ends.iter().map(|end| end.next_offset.0).collect();
         request.stage = DeleteStage::Hidden(selection);
-        let id = format!("{:016x}", self.context.env.random.next_u64());
-        self.add(&id, &request).await.map(|delivery| (id, delivery))
+        let create = cluster.within_quota([request.tenant.clone()], ClusterCommand::create_object(&id, &request));
+        self.add(&id, create).await.map(|delivery| (id, delivery))
+    }
+
+    /// Runs work for a tenant off the async threads, because it compiles regular expressions.
+    async fn compute<T: Send + 'static>(
+        &self,
+        tenant: &str,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, DeleteError> {
+        let outcome = self.context.env.compute_for(tenant, work).await;
+        outcome.ok_or_else(|| DeleteError::Unavailable(CompileError::Panicked.to_string()))
+    }
+
+    /// Checks that a request's query is valid, and that it fits in memory beside the tenant's others.
+    async fn check_query(&self, id: &str, request: DeleteRequest) -> Result<(), DeleteError> {
+        let (tenant, compiled) = (request.tenant.clone(), Arc::clone(&self.context.memory.compiled));
+        let new = HidingRequest::new(id.to_owned(), RaftIndex(0), request).expect("it hides records");
+        let selection = new.request.selection().expect("it hides records").clone();
+        if selection.query.len() > limits::DELETE_QUERY_BYTES_MAX {
+            return Err(DeleteError::TooLong { bytes: selection.query.len() });
+        }
+        self.current_cluster().await?;
+        let others = self.context.active_deletes().map_err(DeleteError::Unavailable)?.of_tenants(Some(&tenant));
+        self.context.deletions(others).await.map_err(|error| DeleteError::NoRoom(error.to_string()))?;
+        let check = move || match compiled.deletes.measure(&new.key, Room::New, || new.compile()) {
+            Ok(_) => Ok(()),
+            Err(error) => {
+                // This gives the error of an invalid query its type and position.
+                if matches!(error, CompileError::Invalid(_)) {
+                    Deletion::of_request(&new.request, &selection)?;
+                }
+                Err(DeleteError::NoRoom(format!("cannot store the request, because {error}")))
+            }
+        };
+        self.compute(&tenant, check).await?
     }
 
     /// Returns a query as it is stored, and its dialect. It gets `| unicode()` if its search needs that. During an upgrade, it has the
     /// meaning that older nodes give it.
-    async fn with_meaning(&self, query: String) -> Result<(String, Option<Dialect>), DeleteError> {
-        let LogQlExpr::Logs(logs) = parse(&query)? else { return Ok((query, None)) };
+    async fn with_meaning(&self, tenant: &str, query: String) -> Result<(String, Option<Dialect>), DeleteError> {
+        let text = query.clone();
+        let LogQlExpr::Logs(logs) = self.compute(tenant, move || parse(&text)).await?? else {
+            return Ok((query, None));
+        };
         let (has_stage, needs_stage) = (logs.spelling() == Spelling::Unicode, needs_unicode(&logs));
         let is_upgraded = self.current_cluster().await?.version() >= ClusterVersion::RECOVERY;
         if !is_upgraded && (has_stage || needs_stage) {
@@ -170,11 +225,11 @@ impl StorageHandle {
     ) -> Result<StoreDelivery, DeleteError> {
         let held = request.value.selection().filter(|_| request.value.is_held());
         let held = held.ok_or_else(|| DeleteError::NotHeld { id: request.name.clone() })?;
-        let (query, dialect) = self.with_meaning(query.to_owned()).await?;
+        let (query, dialect) = self.with_meaning(&request.value.tenant, query.to_owned()).await?;
         let selection = DeleteSelection { query, dialect, ..held.clone() };
-        check_query(&request.value, &selection)?;
-        self.replace_delete(request, DeleteRequest { stage: DeleteStage::Hidden(selection), ..request.value.clone() })
-            .await
+        let new = DeleteRequest { stage: DeleteStage::Hidden(selection), ..request.value.clone() };
+        self.check_query(&request.name, new.clone()).await?;
+        self.replace_delete(request, new).await
     }
 
     /// Starts the grace period of a held request. Does nothing to another.
@@ -227,7 +282,9 @@ impl StorageHandle {
         }
         let is_held = request.is_held();
         let request = self.with_new_times(DeleteRequest { stage: DeleteStage::Hidden(selection), ..request });
-        self.add(&id, &if is_held { request.hold() } else { request }).await.map(drop)
+        self.add(&id, ClusterCommand::create_object(&id, &if is_held { request.hold() } else { request }))
+            .await
+            .map(drop)
     }
 
     fn with_new_times(&self, request: DeleteRequest) -> DeleteRequest {
@@ -242,9 +299,9 @@ impl StorageHandle {
         (now.saturating_add(nanos(settings.grace.0)), now.saturating_add(nanos(settings.deadline.0)))
     }
 
-    async fn add(&self, id: &str, request: &DeleteRequest) -> Result<StoreDelivery, DeleteError> {
+    async fn add(&self, id: &str, create: ClusterCommand) -> Result<StoreDelivery, DeleteError> {
         let exists = |cluster: &ClusterState| matches!(cluster.catalogue().get::<DeleteRequest>(id), Ok(Some(_)));
-        self.publish(id, ClusterCommand::create_object(id, request), exists).await
+        self.publish(id, create, exists).await
     }
 
     /// Cancels a request in its grace period, if `is_visible` accepts it. Its records are visible again on return.
@@ -273,23 +330,6 @@ impl StorageHandle {
         self.context.current_cluster().await.map_err(|error| DeleteError::Unavailable(error.to_string()))
     }
 
-    async fn check_room(&self, tenant: &str) -> Result<(), DeleteError> {
-        let cluster = self.current_cluster().await?;
-        if cluster.version() < ClusterVersion::TIERING {
-            return Err(DeleteError::UpgradeUnfinished);
-        }
-        let mut open =
-            cluster.catalogue().all::<DeleteRequest>().map_err(|error| DeleteError::Unavailable(error.to_string()))?;
-        open.retain(|request| request.value.selection().is_some());
-        if open.iter().filter(|request| request.value.tenant == tenant).count() >= limits::DELETES_OPEN_PER_TENANT_MAX {
-            return Err(DeleteError::TooMany { what: "this tenant", max: limits::DELETES_OPEN_PER_TENANT_MAX });
-        }
-        if open.len() >= limits::DELETES_OPEN_MAX {
-            return Err(DeleteError::TooMany { what: "the cluster", max: limits::DELETES_OPEN_MAX });
-        }
-        Ok(())
-    }
-
     /// Changes the catalogue, and waits until every read obeys the change. `is_applied` recognizes a state that has it.
     async fn publish(
         &self,
@@ -298,7 +338,13 @@ impl StorageHandle {
         is_applied: impl Fn(&ClusterState) -> bool,
     ) -> Result<StoreDelivery, DeleteError> {
         let unconfirmed = |why: String| DeleteError::Unconfirmed { id: id.to_owned(), why };
-        change_catalogue(&self.context, command).await.map_err(|error| unconfirmed(error.to_string()))?;
+        change_catalogue(&self.context, command).await.map_err(|error| {
+            if let CatalogueError::Refused(why) = error {
+                DeleteError::NoRoom(why)
+            } else {
+                unconfirmed(error.to_string())
+            }
+        })?;
         let mut changes = self.context.state.cluster().subscribe();
         let applied = timeout(limits::SHARD_COMMAND_DEADLINE, changes.wait_for(|cluster| is_applied(cluster))).await;
         let version = applied.ok().and_then(Result::ok).map(|cluster| cluster.catalogue().version::<DeleteRequest>());

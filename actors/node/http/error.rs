@@ -10,6 +10,7 @@ use millpond_core::limits;
 use millpond_core::protocol::{ProtocolError, ProtocolErrorStatus};
 use millpond_core::query::QueryError;
 
+use crate::context::compiled::CompileError;
 use crate::query::running::CancelledByOperator;
 use crate::security::audit::AuditDetail;
 
@@ -149,13 +150,26 @@ impl From<CancelledByOperator> for RequestError {
     }
 }
 
-/// Responds with the message as plain text, and attaches it for the audit log.
+impl From<CompileError> for RequestError {
+    fn from(error: CompileError) -> Self {
+        let why = match error {
+            CompileError::Invalid(why) => why,
+            CompileError::TooLarge { .. } => format!("cannot store this, because {error}"),
+            CompileError::Panicked => return Self::new(StatusCode::INTERNAL_SERVER_ERROR, error),
+        };
+        Self::bad_request(why)
+    }
+}
+
+/// Responds with the message as plain text, and attaches it for the audit log. That of an invalid request may quote a query or a pattern,
+/// and with it a secret, so the audit log gets only that it was invalid.
 impl IntoResponse for RequestError {
     fn into_response(self) -> Response {
         let headers = [(header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
         let mut response = (self.status, headers, format!("{}\n", self.message)).into_response();
         self.add_headers(response.headers_mut());
-        response.extensions_mut().insert(AuditDetail(self.message.into()));
+        let detail = if self.status == StatusCode::BAD_REQUEST { "the request is invalid" } else { &self.message };
+        response.extensions_mut().insert(AuditDetail(detail.into()));
         response
     }
 }

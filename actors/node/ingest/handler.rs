@@ -46,8 +46,14 @@ impl IngestHandler {
         waits.map_or(Ok(content), refuse)
     }
 
-    pub(crate) fn admit(&self, announced: usize) -> Result<MemoryReservation, RequestError> {
-        self.admission.admit(announced).map_err(|why| RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why))
+    pub(crate) fn admit(
+        &self,
+        content: &SubmissionContent,
+        announced: usize,
+    ) -> Result<MemoryReservation, RequestError> {
+        self.admission
+            .admit(content.tenant().map(AsRef::as_ref), announced)
+            .map_err(|why| RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why))
     }
 
     /// Records the metrics of a request.

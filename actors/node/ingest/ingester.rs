@@ -4,14 +4,16 @@
 //! encoding run on worker threads. Batching and retries are decided in `dispatch.rs`. A restart drops pending requests, and their clients
 //! get a 503 and retry.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use millpond_core::id::{ClusterVersion, NodeId, ShardId};
 use millpond_core::label::Spelling;
 use millpond_core::limits;
+use millpond_core::pipelines::Pace;
 use millpond_core::protocol::{ProtocolError, TimestampBounds};
 use millpond_core::routing::ShardRoutingStrategy;
 use millpond_core::time::nanos;
@@ -27,7 +29,7 @@ use crate::context::state::{LEADER_POLL, NodeState, TimeBounds};
 use crate::ingest::metrics::IngestMetrics;
 use crate::ingest::prepare::{FamilySizes, ShardSplitOptions, SplitIngestRequest, prepare};
 use crate::peers::links::RpcMethod;
-use crate::runtime::env::ThreadPoolKind;
+use crate::runtime::env::{UnmeasuredThread, WorkerThread};
 use crate::runtime::supervision::{Actor, ActorError, SelfRef};
 
 pub enum IngesterMessage {
@@ -45,6 +47,41 @@ pub struct UnclaimedRequest {
     is_small: bool,
 }
 
+/// A request that has no response yet.
+struct OpenRequest {
+    reply: RpcReplyPort<IngestResult>,
+    /// Only this owns it, so that a worker can tell when the request has ended.
+    tenant: Arc<String>,
+}
+
+/// A worker's view of its request.
+struct RequestJob<'a> {
+    request: u64,
+    open: Weak<String>,
+    thread: &'a dyn WorkerThread,
+}
+
+impl RequestJob<'_> {
+    fn has_ended(&self) -> bool {
+        self.open.strong_count() == 0
+    }
+
+    /// Runs the tenant's pipeline, if there is one, until its time is up or the request has ended.
+    fn encode(&self, split: SplitIngestRequest, sizes: &FamilySizes) -> IngesterMessage {
+        let (budget, began) = (split.time_budget(), OnceCell::new());
+        let must_stop = || {
+            let now = self.thread.cpu_time();
+            let spent = now.saturating_sub(*began.get_or_init(|| now));
+            if spent > budget / limits::PIPELINE_SLOW_DIVISOR {
+                self.thread.give_way();
+            }
+            spent > budget || self.has_ended()
+        };
+        let outcome = split.encode(sizes, &Pace::new(&must_stop)).map_err(IngestStatus::Malformed);
+        IngesterMessage::Event(Event::Prepared { request: self.request, outcome })
+    }
+}
+
 const TIME_UNKNOWN: &str =
     "a timestamp is ahead of this node's clock, which it cannot check without a majority; retry the whole request";
 
@@ -55,8 +92,8 @@ pub struct Ingester {
     strategy: ShardRoutingStrategy,
     metrics: Arc<IngestMetrics>,
     dispatch: IngestDispatcher,
-    /// Reply ports by request id.
-    replies: BTreeMap<u64, RpcReplyPort<IngestResult>>,
+    /// By request id.
+    replies: BTreeMap<u64, OpenRequest>,
     unclaimed: BTreeMap<u64, Box<UnclaimedRequest>>,
     ticking: bool,
 }
@@ -121,7 +158,8 @@ impl Ingester {
 
     fn submit(&mut self, submission: IngestSubmission, reply: RpcReplyPort<IngestResult>) {
         let request = self.dispatch.open(Instant::now(), submission.allows_partial());
-        self.replies.insert(request, reply);
+        let owner = Arc::new(submission.content.tenant().map(ToString::to_string).unwrap_or_default());
+        self.replies.insert(request, OpenRequest { reply, tenant: owner });
         let (env, node_state) = (&self.context.env, self.context.state.clone());
         let (shards, writable_shards) = (node_state.shards().initial_count(), node_state.writable_shards());
         let tenant = submission.content.tenant().cloned();
@@ -165,26 +203,35 @@ impl Ingester {
                 Err(wait) => Err(IngestStatus::Malformed(ProtocolError::RateLimited { seconds: wait.as_secs() + 1 })),
             }
         };
-        self.run(is_small, move || match prepare() {
-            Ok(split) if !split.claims().is_empty() => {
+        self.run(request, is_small, move |job| match prepare() {
+            Ok(split) if split.claims().is_empty() => job.encode(split, &FamilySizes::new()),
+            Ok(split) => {
                 IngesterMessage::Unclaimed { request, unclaimed: Box::new(UnclaimedRequest { split, is_small }) }
             }
-            outcome => {
-                let outcome =
-                    outcome.and_then(|split| split.encode(&FamilySizes::new()).map_err(IngestStatus::Malformed));
-                IngesterMessage::Event(Event::Prepared { request, outcome })
-            }
+            Err(status) => IngesterMessage::Event(Event::Prepared { request, outcome: Err(status) }),
         });
     }
 
     /// Runs `work` on a worker thread, or inline for a small request, and handles its result.
-    fn run(&mut self, is_small: bool, work: impl FnOnce() -> IngesterMessage + Send + 'static) {
+    fn run(
+        &mut self,
+        request: u64,
+        is_small: bool,
+        work: impl FnOnce(&RequestJob<'_>) -> IngesterMessage + Send + 'static,
+    ) {
+        let Some(OpenRequest { tenant, .. }) = self.replies.get(&request) else { return };
+        let (open, address) = (Arc::downgrade(tenant), self.myself.clone());
         if is_small {
-            return self.receive(work());
+            return self.receive(work(&RequestJob { request, open, thread: &UnmeasuredThread }));
         }
-        let address = self.myself.clone();
-        // If the ingester has stopped, its pending requests have already failed.
-        self.context.env.blocking.run(ThreadPoolKind::Work, Box::new(move || drop(address.cast(work()))));
+        let job = move |thread: &dyn WorkerThread| {
+            let job = RequestJob { request, open, thread };
+            // If the ingester has stopped, its pending requests have already failed.
+            if !job.has_ended() {
+                drop(address.cast(work(&job)));
+            }
+        };
+        self.context.env.blocking.run_for(tenant, Box::new(job));
     }
 
     fn claim(&mut self, request: u64, unclaimed: Box<UnclaimedRequest>) {
@@ -198,10 +245,7 @@ impl Ingester {
 
     fn encode(&mut self, request: u64, sizes: FamilySizes) {
         let Some(unclaimed) = self.unclaimed.remove(&request) else { return };
-        self.run(unclaimed.is_small, move || {
-            let outcome = unclaimed.split.encode(&sizes).map_err(IngestStatus::Malformed);
-            IngesterMessage::Event(Event::Prepared { request, outcome })
-        });
+        self.run(request, unclaimed.is_small, move |job| job.encode(unclaimed.split, &sizes));
     }
 
     /// Passes an event to the dispatcher and executes the resulting effects.
@@ -213,7 +257,7 @@ impl Ingester {
                 Effect::Encode { request, sizes } => claimed.push((request, sizes)),
                 Effect::Respond { request, result } => {
                     self.unclaimed.remove(&request);
-                    if let Some(reply) = self.replies.remove(&request) {
+                    if let Some(OpenRequest { reply, .. }) = self.replies.remove(&request) {
                         // The client may have disconnected.
                         let _ = reply.send(result);
                     }

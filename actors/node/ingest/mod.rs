@@ -289,7 +289,7 @@ pub struct IngestAdmission {
     ingesters: Arc<[ActorAddress<IngesterMessage>]>,
     next: Arc<AtomicUsize>,
     backlog: IngestBacklog,
-    pipelines: Arc<TenantPipelines>,
+    pipelines: TenantPipelines,
 }
 
 /// The error message for records that would exceed the stream limit.
@@ -308,7 +308,7 @@ impl IngestAdmission {
             ingesters: ingesters.into(),
             next: Arc::default(),
             backlog: IngestBacklog::default(),
-            pipelines: Arc::new(TenantPipelines::new(context.state.clone(), context.env.clone())),
+            pipelines: TenantPipelines::new(context),
         }
     }
 
@@ -320,12 +320,12 @@ impl IngestAdmission {
     /// Admits a request that declares a body of `announced` bytes, or returns the reason for rejecting it.
     ///
     /// Only the fixed overhead is reserved here. Memory for the body is reserved as it arrives, because the client may never send it.
-    pub fn admit(&self, announced: usize) -> Result<MemoryReservation, &'static str> {
+    pub fn admit(&self, tenant: Option<&str>, announced: usize) -> Result<MemoryReservation, &'static str> {
         let (state, memory) = (&self.context.state, &self.context.memory.requests);
         if !(0..state.writable_shards()).any(|shard| state.has_room(ShardId(shard))) {
             return Err(DISKS_FULL);
         }
-        if self.backlog.is_overloaded() {
+        if self.backlog.is_overloaded(tenant.unwrap_or_default(), memory.planned() / 2) {
             return Err("this node is overloaded with writes; slow down, or send to another node");
         }
         let fits = memory.available() >= (limits::REQUEST_OVERHEAD_BYTES + announced) as u64;
@@ -358,10 +358,7 @@ impl IngestAdmission {
             pipeline.take_if(|pipeline| !pipeline.redacts());
         }
         match pipeline {
-            Ok(pipeline) => {
-                self.send(IngestSubmission { content, body, reservation, ticket: self.backlog.enqueue(), pipeline })
-                    .await
-            }
+            Ok(pipeline) => self.send(content, body, reservation, pipeline).await,
             Err(why) => IngestResult::empty(IngestStatus::Unavailable(why)),
         }
     }
@@ -373,11 +370,19 @@ impl IngestAdmission {
         body: Bytes,
         reservation: MemoryReservation,
     ) -> IngestResult {
-        self.send(IngestSubmission { content, body, reservation, ticket: self.backlog.enqueue(), pipeline: None }).await
+        self.send(content, body, reservation, None).await
     }
 
     /// Small requests all go to the first ingester so that they can share Raft entries. The rest are distributed round-robin.
-    async fn send(&self, submission: IngestSubmission) -> IngestResult {
+    async fn send(
+        &self,
+        content: SubmissionContent,
+        body: Bytes,
+        reservation: MemoryReservation,
+        pipeline: Option<Arc<Pipeline>>,
+    ) -> IngestResult {
+        let ticket = self.backlog.enqueue(content.tenant().cloned().unwrap_or_default(), body.len());
+        let submission = IngestSubmission { content, body, reservation, ticket, pipeline };
         let next = || self.next.fetch_add(1, Ordering::Relaxed) % self.ingesters.len();
         let ingester = if submission.is_small() { 0 } else { next() };
         let (reply, result) = oneshot();

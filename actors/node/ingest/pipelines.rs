@@ -3,57 +3,63 @@
 //! A pipeline may redact, so a node must not use an outdated one. After a start, it refuses writes until it has confirmed its cluster state
 //! once. From then on, only tenants with a pipeline depend on the metadata group: they are refused while the confirmation has expired.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use millpond_core::cluster::Catalogue;
 use millpond_core::id::RaftIndex;
 use millpond_core::limits;
-use millpond_core::pipelines::{Pipeline, PipelineError, StoredPipeline};
-use tokio::sync::OnceCell;
+use millpond_core::pipelines::{Pipeline, StoredPipeline};
+use millpond_core::query::budget;
 use tokio::time::{Instant, timeout};
 
 use super::dispatch::{DispatchClusterView as _, NOT_FORMED};
+use crate::context::NodeContext;
+use crate::context::compiled::{CompileError, ObjectKey, Room};
 use crate::context::preview::logged_cluster;
-use crate::context::state::NodeState;
-use crate::runtime::env::{Env, ThreadPoolKind};
 
 const STARTING: &str =
     "this node has not reached a quorum of the metadata group since it started; retry the whole request";
 const UNCONFIRMED: &str =
     "this node cannot confirm the tenant's ingest pipeline with the metadata group; retry, or send to another node";
-const UNUSABLE: &str =
-    "this node cannot use the tenant's ingest pipeline; see its server log, and apply the pipeline again";
+const UNUSABLE: &str = "this node cannot use the tenant's ingest pipeline; apply it again to see why, or delete it";
 
-/// One version of a tenant's pipeline, which the first write compiles. `None` if that failed.
-type CompiledPipeline = Arc<OnceCell<Option<Arc<Pipeline>>>>;
-
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct TenantPipelines {
-    state: NodeState,
-    env: Env,
-    compiled: Mutex<BTreeMap<String, (RaftIndex, CompiledPipeline)>>,
+    context: NodeContext,
 }
 
-/// Compiles a pipeline on a worker thread, because its regular expressions may take long. Returns `None` after a panic.
-pub async fn compile(env: &Env, source: String) -> Option<Result<Pipeline, PipelineError>> {
-    env.compute(ThreadPoolKind::Work, move || Pipeline::parse(&source)).await
+/// The source is kept in several forms.
+fn compile(source: &str) -> Result<Pipeline, String> {
+    budget::spend(4 * source.len()).map_err(|error| error.to_string())?;
+    Pipeline::parse(source).map_err(|error| error.to_string())
+}
+
+/// Compiles a pipeline that would replace the tenant's, if it fits.
+pub async fn check(context: &NodeContext, tenant: &str, source: String, room: Room) -> Result<Pipeline, CompileError> {
+    let key = ObjectKey { tenant: tenant.to_owned(), name: tenant.to_owned(), version: 0 };
+    let compiled = Arc::clone(&context.memory.compiled);
+    let measure = move || compiled.pipelines.measure(&key, room, || compile(&source));
+    Ok(context.env.compute_for(tenant, measure).await.ok_or(CompileError::Panicked)??.0)
 }
 
 impl TenantPipelines {
-    pub fn new(state: NodeState, env: Env) -> Self {
-        Self { state, env, compiled: Mutex::default() }
+    pub fn new(context: &NodeContext) -> Self {
+        Self { context: context.clone() }
     }
 
     /// Returns the tenant's current pipeline, or the reason why the write must be retried.
     pub(super) async fn of(&self, tenant: &str) -> Result<Option<Arc<Pipeline>>, &'static str> {
-        let (cluster, lease) = (self.state.cluster(), self.state.freshness());
+        let (cluster, lease) = (self.context.state.cluster(), self.context.state.freshness());
         if lease.last_confirmation().is_none() && !self.confirm().await {
-            return Err(if self.state.is_formed() { STARTING } else { NOT_FORMED });
+            return Err(if self.context.state.is_formed() { STARTING } else { NOT_FORMED });
         }
-        let version = cluster.current().catalogue().version_of::<StoredPipeline>(tenant);
-        if self.state.is_stalled() && !self.is_last_logged(tenant, version).await {
+        let known = cluster.current();
+        let version_of = |tenant: &str| known.catalogue().version_of::<StoredPipeline>(tenant);
+        let cache = &self.context.memory.compiled.pipelines;
+        cache.sweep(known.catalogue().version::<StoredPipeline>(), |tenant| version_of(tenant) > RaftIndex(0));
+        let version = version_of(tenant);
+        if self.context.state.is_stalled() && !self.is_last_logged(tenant, version).await {
             return Err(UNCONFIRMED);
         }
         if version == RaftIndex(0) {
@@ -64,23 +70,22 @@ impl TenantPipelines {
             return Err(UNCONFIRMED);
         }
         let catalogue = cluster.current().catalogue().clone();
-        let Some(cell) = self.cell(&catalogue, tenant) else { return Ok(None) };
-        cell.get_or_init(|| self.load(&catalogue, tenant)).await.clone().map(Some).ok_or(UNUSABLE)
+        self.compiled(catalogue, tenant).await.map_err(|_| UNUSABLE)
     }
 
     /// Returns true if the entries that a stalled disk keeps this node from applying leave the tenant's pipeline at `version`.
     async fn is_last_logged(&self, tenant: &str, version: RaftIndex) -> bool {
-        Box::pin(logged_cluster(&self.state)).await.is_ok_and(|logged| {
-            logged.applied() >= self.state.freshness().missed()
+        Box::pin(logged_cluster(&self.context.state)).await.is_ok_and(|logged| {
+            logged.applied() >= self.context.state.freshness().missed()
                 && logged.catalogue().version_of::<StoredPipeline>(tenant) == version
         })
     }
 
     /// Confirms the cluster state. Like a write that waits for a shard's leader, it waits longer while a leader can be elected.
     async fn confirm(&self) -> bool {
-        let (began, mut caught_up) = (Instant::now(), pin!(self.state.freshness().catch_up()));
+        let (began, mut caught_up) = (Instant::now(), pin!(self.context.state.freshness().catch_up()));
         while timeout(limits::UNAVAILABLE_AFTER, &mut caught_up).await.is_err() {
-            let can_elect = self.state.is_formed() && self.state.has_connected_majority();
+            let can_elect = self.context.state.is_formed() && self.context.state.has_connected_majority();
             if !can_elect || began.elapsed() + limits::UNAVAILABLE_AFTER > limits::INGEST_DEADLINE {
                 return false;
             }
@@ -88,22 +93,17 @@ impl TenantPipelines {
         true
     }
 
-    fn cell(&self, catalogue: &Catalogue, tenant: &str) -> Option<CompiledPipeline> {
-        let version = Some(catalogue.version_of::<StoredPipeline>(tenant)).filter(|version| *version > RaftIndex(0))?;
-        let mut compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
-        if compiled.get(tenant).is_none_or(|(known, _)| *known != version) {
-            compiled.retain(|tenant, (known, _)| catalogue.version_of::<StoredPipeline>(tenant) == *known);
-            compiled.insert(tenant.to_owned(), (version, CompiledPipeline::default()));
+    async fn compiled(&self, catalogue: Catalogue, tenant: &str) -> Result<Option<Arc<Pipeline>>, CompileError> {
+        let (compiled, version) = (&self.context.memory.compiled, catalogue.version_of::<StoredPipeline>(tenant).0);
+        let key = ObjectKey { tenant: tenant.to_owned(), name: tenant.to_owned(), version };
+        if let Some(known) = compiled.pipelines.get(&key, Room::Stored) {
+            return known.map(Some);
         }
-        Some(Arc::clone(&compiled[tenant].1))
-    }
-
-    async fn load(&self, catalogue: &Catalogue, tenant: &str) -> Option<Arc<Pipeline>> {
-        let compiled = match catalogue.get::<StoredPipeline>(tenant) {
-            Ok(stored) => compile(&self.env, stored?.value.source).await?.map_err(|error| error.to_string()),
-            Err(error) => Err(error.to_string()),
-        };
-        let log = |error: &String| tracing::error!(name: "pipeline_unusable", tenant, error, "cannot compile an ingest pipeline");
-        compiled.inspect_err(log).ok().map(Arc::new)
+        let stored =
+            catalogue.get::<StoredPipeline>(tenant).map_err(|error| CompileError::Invalid(error.to_string()))?;
+        let Some(source) = stored.map(|stored| stored.value.source) else { return Ok(None) };
+        let compiled = Arc::clone(compiled);
+        let load = move || compiled.pipelines.get_or_compile(key, Room::Stored, || compile(&source));
+        self.context.env.compute_for(tenant, load).await.ok_or(CompileError::Panicked)?.map(Some)
     }
 }

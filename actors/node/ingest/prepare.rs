@@ -20,6 +20,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use millpond_core::backup::{BackupError, replay};
@@ -27,9 +28,11 @@ use millpond_core::block::l0::BatchEncoder;
 use millpond_core::deletion::newest_timestamp;
 use millpond_core::id::{IdempotencyKey, ShardId};
 use millpond_core::label::{Labels, Spelling};
-use millpond_core::limits::{ENTRY_BYTES_MAX, RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, STREAM_TTL};
+use millpond_core::limits::{
+    ENTRY_BYTES_MAX, PIPELINE_TIME_PER_MIB, RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, STREAM_TTL,
+};
 use millpond_core::normalize::take_message_key;
-use millpond_core::pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput, RunOptions};
+use millpond_core::pipelines::{Pace, Pipeline, PipelineCounts, PipelineOutput, RunError, RunOptions};
 use millpond_core::protocol::kafka::TOPIC_LABEL;
 use millpond_core::protocol::{
     BulkItem, DECODING_VERSION, DecodeOptions, DecodedRequest, ProtocolError, RecordRejections, RecordWithDedupKey,
@@ -88,7 +91,7 @@ pub struct SplitIngestRequest {
     sequence: Option<SubBatchSequence>,
 }
 
-type PipelineRun = fn(&Pipeline, &[StreamRecords], &TimestampBounds) -> Result<PipelineOutput, OutputTooLarge>;
+type PipelineRun = fn(&Pipeline, &[StreamRecords], &TimestampBounds, &Pace<'_>) -> Result<PipelineOutput, RunError>;
 
 /// Loki's clients send lines as they are. `send` and the agent use their protocol, but are lenient.
 fn runs_of(kind: RequestBodyFormat, is_lenient: bool) -> &'static [PipelineRun] {
@@ -98,8 +101,12 @@ fn runs_of(kind: RequestBodyFormat, is_lenient: bool) -> &'static [PipelineRun] 
 
 fn pipeline_runs<const MAY_BE_SPLIT: bool>() -> &'static [PipelineRun] {
     &[
-        |pipeline, part, bounds| pipeline.run(part, bounds, RunOptions { may_be_split: MAY_BE_SPLIT, sheds: false }),
-        |pipeline, part, bounds| pipeline.run(part, bounds, RunOptions { may_be_split: MAY_BE_SPLIT, sheds: true }),
+        |pipeline, part, bounds, pace| {
+            pipeline.run_at(part, bounds, RunOptions { may_be_split: MAY_BE_SPLIT, sheds: false }, pace)
+        },
+        |pipeline, part, bounds, pace| {
+            pipeline.run_at(part, bounds, RunOptions { may_be_split: MAY_BE_SPLIT, sheds: true }, pace)
+        },
     ]
 }
 
@@ -136,6 +143,12 @@ impl SplitIngestRequest {
         if self.groups.is_empty() { 0 } else { self.request.raw_bytes as u64 }
     }
 
+    /// Returns the CPU time that the pipeline may take.
+    pub fn time_budget(&self) -> Duration {
+        let bytes = self.request.raw_bytes + self.request.accepted * RECORD_OVERHEAD_BYTES;
+        PIPELINE_TIME_PER_MIB * u32::try_from(bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX)
+    }
+
     /// Applies an upper bound on the current time that decoding did not have. Returns false if a record is too far ahead of it.
     pub fn limit_time(&mut self, latest: i64) -> bool {
         self.pipeline.iter_mut().for_each(|(_, bounds)| bounds.latest = latest);
@@ -155,8 +168,8 @@ impl SplitIngestRequest {
     /// Divides the records among the shard families and encodes them. `sizes` has the answers to [`Self::claims`].
     ///
     /// # Errors
-    /// If the tenant's pipeline makes a part too large, or there is not enough memory for its output.
-    pub fn encode(self, sizes: &FamilySizes) -> Result<EncodedIngestRequest, ProtocolError> {
+    /// If the tenant's pipeline makes a part too large or is stopped, or there is not enough memory for its output.
+    pub fn encode(self, sizes: &FamilySizes, pace: &Pace<'_>) -> Result<EncodedIngestRequest, ProtocolError> {
         let Self { mut request, tenant, rules, groups, historic_before, pipeline, pipeline_runs, sequence } = self;
         for FamilyParts { origin: BatchDedupInfo { key, body, restored, .. }, family, parts } in groups {
             let family =
@@ -167,7 +180,7 @@ impl SplitIngestRequest {
                 let (streams, batch) = match &pipeline {
                     Some((pipeline, bounds)) => {
                         let ((output, counts), batch) =
-                            run_pipeline(pipeline, pipeline_runs, &tenant, &streams, bounds)?;
+                            run_pipeline(pipeline, pipeline_runs, &tenant, &streams, bounds, pace)?;
                         request.add_piped(key, &streams, counts, &batch)?;
                         (output, batch)
                     }
@@ -204,15 +217,27 @@ fn run_pipeline(
     tenant: &str,
     streams: &[StreamRecords],
     bounds: &TimestampBounds,
+    pace: &Pace<'_>,
 ) -> Result<(PipelineOutput, Bytes), ProtocolError> {
     let bound = ENTRY_BYTES_MAX - Command::BATCH_OVERHEAD - Command::SUB_BATCH_OVERHEAD - SubBatchSequence::BYTES;
-    let outputs = runs.iter().flat_map(|run| run(pipeline, streams, bounds));
-    let mut batches = outputs.map(|output| {
-        let batch = encode_batch(tenant, &output.0);
-        (output, batch)
-    });
+    for run in runs {
+        match run(pipeline, streams, bounds, pace) {
+            Ok(output) => {
+                let batch = encode_batch(tenant, &output.0);
+                if batch.len() <= bound {
+                    return Ok((output, batch));
+                }
+            }
+            Err(RunError::OutputTooLarge) => {}
+            Err(RunError::Stopped) => {
+                let what = "seconds of work for each MiB in the tenant's pipeline; make its patterns match less text, as `[\\w.]+@` does \
+                            instead of `\\S+@`";
+                return Err(ProtocolError::TooLarge { what, bound: PIPELINE_TIME_PER_MIB.as_secs() as usize });
+            }
+        }
+    }
     let what = "bytes for one shard after the tenant's pipeline; send smaller requests, or make the pipeline add less";
-    batches.find(|(_, batch)| batch.len() <= bound).ok_or(ProtocolError::TooLarge { what, bound })
+    Err(ProtocolError::TooLarge { what, bound })
 }
 
 fn is_before(streams: &[StreamRecords], time: i64) -> bool {
@@ -265,7 +290,7 @@ pub fn prepare(
     nonce: u64,
 ) -> Result<SplitIngestRequest, ProtocolError> {
     let IngestSubmission { content, body, mut reservation, ticket, pipeline } = submission;
-    ticket.start();
+    drop(ticket);
     let (tenant, kind, encoding, retries, partial, preset, is_import) = match content {
         SubmissionContent::Client { tenant, kind, encoding, retries, partial, preset, is_import } => {
             (tenant, kind, encoding, retries, partial, preset, is_import)
@@ -521,7 +546,8 @@ mod tests {
         rules: &ShardSplitOptions,
         nonce: u64,
     ) -> Result<EncodedIngestRequest, ProtocolError> {
-        super::prepare(submission, acceptance, rules, nonce).and_then(|split| split.encode(&FamilySizes::new()))
+        super::prepare(submission, acceptance, rules, nonce)
+            .and_then(|split| split.encode(&FamilySizes::new(), &Pace::unlimited()))
     }
 
     fn charge() -> MemoryReservation {
@@ -543,7 +569,7 @@ mod tests {
             },
             body: body.into(),
             reservation: charge(),
-            ticket: IngestBacklog::default().enqueue(),
+            ticket: IngestBacklog::default().enqueue(Arc::default(), 0),
             pipeline: None,
         }
     }
@@ -587,8 +613,8 @@ mod tests {
         for (size, first_attempt) in [(1, 4), (2, 8)] {
             let retry = split_among(12, &lines(100));
             let sizes = retry.claims().iter().map(|(shard, claim)| ((*shard, claim.key), size)).collect();
-            let first = split_among(first_attempt, &lines(100)).encode(&FamilySizes::new());
-            assert_eq!(retry.encode(&sizes).unwrap().parts, first.unwrap().parts);
+            let first = split_among(first_attempt, &lines(100)).encode(&FamilySizes::new(), &Pace::unlimited());
+            assert_eq!(retry.encode(&sizes, &Pace::unlimited()).unwrap().parts, first.unwrap().parts);
         }
     }
 
@@ -619,7 +645,7 @@ mod tests {
                 content,
                 body: body.clone(),
                 reservation: charge(),
-                ticket: IngestBacklog::default().enqueue(),
+                ticket: IngestBacklog::default().enqueue(Arc::default(), 0),
                 pipeline: None,
             };
             prepare(submission, &TimestampBounds { now: NOW, latest: NOW, oldest: None }, &RULES, key as u64).unwrap()

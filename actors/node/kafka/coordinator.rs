@@ -77,6 +77,7 @@ async fn lead(
         let wall = context.now();
         let now = Now { elapsed: began.elapsed(), wall, removal: context.state.time().without_jumps(wall) };
         let is_tick = matches!(event, Event::Tick);
+        coordinator.set_quotas(context.state.cluster().current().access().tenants());
         for effect in coordinator.handle(now, event) {
             match effect {
                 // The client may have disconnected.

@@ -8,15 +8,14 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
 use millpond_api::kafka::Lag;
+use millpond_core::access::StreamScope;
 use millpond_core::cluster::Catalogue;
 use millpond_core::id::ShardId;
 use millpond_core::kafka::groups::GroupId;
-use millpond_core::kafka::topic::Topic;
 use millpond_core::limits;
 use millpond_core::query::ast::LogExpr;
 use millpond_core::query::parser::parse_selector;
 use millpond_core::query::split::OffsetRange;
-use millpond_core::rules::records::hidden_from;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::KafkaHandle;
@@ -38,11 +37,16 @@ impl<'a> CommittedPosition<'a> {
     }
 
     /// Returns what the group's consumers read.
-    fn source(&self, catalogue: &Catalogue, caller: &QueryScope) -> Result<(QueryScope, LogExpr), String> {
+    async fn source(
+        &self,
+        kafka: &KafkaHandle,
+        catalogue: &Catalogue,
+        caller: &QueryScope,
+    ) -> Result<(QueryScope, LogExpr), String> {
         let selector = if self.selector.is_empty() { Ok(Vec::new()) } else { parse_selector(self.selector) };
-        let restrictions = hidden_from(&selector.map_err(|error| error.to_string())?);
-        let topic = Topic::resolve(catalogue, self.tenant, self.topic).map_err(|refusal| refusal.message)?;
-        Ok((QueryScope { tenant: Some(self.tenant.into()), restrictions, ..caller.clone() }, topic.logs))
+        let restrictions = StreamScope(&selector.map_err(|error| error.to_string())?).hidden();
+        let topic = kafka.topic(catalogue, self.tenant, self.topic).await.map_err(|refusal| refusal.message)?;
+        Ok((QueryScope { tenant: Some(self.tenant.into()), restrictions, ..caller.clone() }, topic.logs.clone()))
     }
 }
 
@@ -122,18 +126,14 @@ impl KafkaHandle {
             Ok(Err(error)) => return LagCounts { uncounted: error.to_string(), ..lags },
             Err(_) => return lags,
         };
-        let (counter, mut sources) = (&counter, BTreeMap::new());
-        let mut count = |(position, offsets): (CommittedPosition<'a>, OffsetRange)| {
-            let source = sources.entry((position.tenant, position.selector, position.topic));
-            let source = source.or_insert_with(|| position.source(catalogue, caller)).clone();
-            async move {
-                let count = async {
-                    let (scope, logs) = source?;
-                    let count = counter.count((position.shard, offsets), &scope, logs, deadline).await;
-                    count.map_err(|error| error.to_string())
-                };
-                (position, count.await)
-            }
+        let counter = &counter;
+        let count = |(position, offsets): (CommittedPosition<'a>, OffsetRange)| async move {
+            let count = async {
+                let (scope, logs) = position.source(self, catalogue, caller).await?;
+                let count = counter.count((position.shard, offsets), &scope, logs, deadline).await;
+                count.map_err(|error| error.to_string())
+            };
+            (position, count.await)
         };
         let (mut waiting, mut running) = (reads.into_iter(), stream::FuturesUnordered::new());
         loop {

@@ -12,10 +12,12 @@ mod remote;
 mod report;
 pub mod routes;
 pub mod service;
+mod topics;
 
 use std::sync::Arc;
 
 use millpond_core::access::Principal;
+use millpond_core::access::StreamScope;
 use millpond_core::kafka::api::groups::{GroupRequest, GroupResponse};
 use millpond_core::kafka::error::ErrorCode;
 use millpond_core::kafka::groups::{Event, GroupId};
@@ -24,7 +26,6 @@ use millpond_core::protocol::kafka::TOPIC_LABEL;
 use millpond_core::query::QueryError;
 use millpond_core::query::merge::ResultData;
 use millpond_core::query::plan::{Query, StreamsResultKind};
-use millpond_core::rules::records::hidden_from;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use self::coordinator::CoordinatorMessage;
@@ -49,7 +50,7 @@ pub struct KafkaHandle {
 
 /// Returns what a principal may read in one tenant.
 pub fn scope(principal: &Principal, tenant: &str) -> QueryScope {
-    let restrictions = hidden_from(&principal.grant.matchers);
+    let restrictions = StreamScope(&principal.grant.matchers).hidden();
     QueryScope {
         principal: Arc::clone(&principal.name),
         tenant: Some(tenant.into()),

@@ -367,7 +367,7 @@ impl ShardReader {
     ) -> Result<Option<ShardQueryResult>, ShardReadFailure> {
         let (shard, end, segments) = (view.shard, view.end.0, view.segments.clone());
         let fence = self.raise_fence(view.fence);
-        let Some(deleted) = self.deletions(fence).await? else { return Ok(None) };
+        let Some(deleted) = self.deletions(fence, request.tenant.as_deref()).await? else { return Ok(None) };
         let mut tier = TierReader::new(&self.context().tier, shard);
         let stop = StopScanOnDrop(Arc::default());
         let running = Arc::new(self.context().metrics.of::<QueryMetrics>().track_scan());
@@ -444,15 +444,22 @@ impl ShardReader {
 
     /// Returns the delete requests to apply. If the node must first catch up with `fence`, waits for that and returns `None`: the
     /// requests must not be much newer than the view, or one may have finished with files that the view still has.
-    async fn deletions(&self, fence: RaftIndex) -> Result<Option<Arc<DeletionSet>>, ShardReadFailure> {
-        if let Some(stale) = &self.stale {
-            let active = self.context().state.deletes().active().map_err(ShardReadFailure::NotNow)?;
-            return Ok(Some(Arc::new(stale.deletions(&active.hidden))));
-        }
+    async fn deletions(
+        &self,
+        fence: RaftIndex,
+        tenants: Option<&str>,
+    ) -> Result<Option<Arc<DeletionSet>>, ShardReadFailure> {
         let mut cluster = self.context().state.cluster().subscribe();
-        if cluster.borrow().applied() >= fence {
-            let active = self.context().state.deletes().active().map_err(ShardReadFailure::NotNow)?;
-            return Ok(Some(Arc::clone(&active.hidden)));
+        if self.stale.is_some() || cluster.borrow().applied() >= fence {
+            let active = self.context().active_deletes().map_err(ShardReadFailure::NotNow)?;
+            let mut requests = active.of_tenants(tenants);
+            // With these, the set has no version of its own, so a stale read must not meet the result cache.
+            requests.extend(
+                self.stale.iter().flat_map(|stale| &stale.logged_deletes).flat_map(|it| it.of_tenants(tenants)),
+            );
+            let deletions = self.context().deletions(requests).await;
+            let deletions = deletions.map_err(|error| ShardReadFailure::NotNow(error.to_string()))?;
+            return Ok(Some(Arc::new(DeletionSet { version: active.version, deletions })));
         }
         let caught_up =
             timeout(READ_VIEW_TIMEOUT, cluster.wait_for(|cluster| cluster.applied() >= fence)).await.is_ok();

@@ -3,16 +3,14 @@
 //! A node without a leader cannot tell whether the last entries of a Raft log were committed. A stale read takes the useful side for
 //! records, which it shows, and the safe side for deletes and tokens, which it checks both with and without those entries.
 
-use std::sync::Arc;
-
 use millpond_core::deletion::DeleteRequest;
 use millpond_core::id::ShardId;
 use millpond_core::query::QueryError;
-use millpond_core::query::deletion::DeletionSet;
 use millpond_core::time::to_rfc3339;
 
 use crate::context::NodeContext;
 use crate::context::preview::logged_cluster;
+use crate::context::state::ActiveDeletes;
 
 /// What the shard reads of one stale request share.
 #[derive(Debug)]
@@ -22,7 +20,7 @@ pub struct StaleRead {
     /// Tells the user how old the result may be.
     pub notice: String,
     /// The delete requests at the end of the metadata group's Raft log, if they differ from the applied ones.
-    logged_deletes: Option<Arc<DeletionSet>>,
+    pub(super) logged_deletes: Option<ActiveDeletes>,
 }
 
 impl StaleRead {
@@ -31,10 +29,7 @@ impl StaleRead {
         let logged = logged_cluster(&context.state).await.map_err(|refusal| unavailable(refusal.to_string()))?;
         let applied = context.state.cluster().current().catalogue().version::<DeleteRequest>();
         let differs = logged.catalogue().version::<DeleteRequest>() > applied;
-        let deletes = differs
-            .then(|| context.state.deletes().active()?.updated(logged.catalogue()))
-            .transpose()
-            .map_err(unavailable)?;
+        let deletes = differs.then(|| ActiveDeletes::of(logged.catalogue())).transpose().map_err(unavailable)?;
         let as_of = context.replicas_as_of();
         let lacks = as_of.map_or_else(
             || "cannot tell how far behind they are".to_owned(),
@@ -44,14 +39,7 @@ impl StaleRead {
             "stale result: node {} read only its own replicas and {lacks}; it applies only the deletes that it knows",
             context.env.node
         );
-        Ok(Self { as_of, notice, logged_deletes: deletes.map(|deletes| deletes.hidden) })
-    }
-
-    /// Adds the logged requests to the applied ones. The result has no version of its own, so it must not meet the result cache.
-    pub(super) fn deletions(&self, applied: &DeletionSet) -> DeletionSet {
-        let mut all = applied.clone();
-        all.deletions.extend(self.logged_deletes.iter().flat_map(|logged| logged.deletions.iter().cloned()));
-        all
+        Ok(Self { as_of, notice, logged_deletes: deletes })
     }
 }
 

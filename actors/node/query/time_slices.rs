@@ -106,6 +106,7 @@ impl SharedQueryScheduler {
     fn update<T>(&self, change: impl FnOnce(&mut SchedulerState) -> T) -> T {
         let mut state = self.state();
         state.core.set_running_max(running_max(&self.0.context));
+        state.core.set_bytes(self.0.context.memory.left_for_queries());
         let changed = change(&mut state);
         let given = state.grant();
         let least = if state.core.has_waiters() { state.core.lowest_waiting_class() } else { None };

@@ -5,4 +5,5 @@ pub mod env;
 pub mod host;
 pub mod metrics;
 pub mod supervision;
+pub mod tenant_slots;
 pub mod timestamp;

@@ -3,7 +3,7 @@
 //! A principal is *restricted* if it is bound to tenants or limited by a selector. It may view the cluster if it has the required role, but
 //! may not change it, because a backup, a restore or a new node gives access to the records of every tenant.
 
-use super::{AUDIT_TENANT, AccessError, AccessGrant, Principal, Role, TenantLimits, Token};
+use super::{AUDIT_TENANT, AccessError, AccessGrant, Principal, Role, Token};
 
 /// An operation that requires authorization.
 #[derive(Clone, Copy, Debug)]
@@ -20,8 +20,8 @@ pub enum AccessOperation<'a> {
     ViewLimits(&'a str),
     /// Read or change a tenant's ingest pipeline, change its feeds or delete a consumer group. These affect all of its streams.
     ConfigureTenant(&'a str),
-    /// Replace the limits of a tenant.
-    SetLimits { tenant: &'a str, before: TenantLimits, after: TenantLimits },
+    /// Replace the limits of a tenant. `is_stricter` is true if none of them rises.
+    SetLimits { tenant: &'a str, is_stricter: bool },
 }
 
 impl AccessGrant {
@@ -31,13 +31,11 @@ impl AccessGrant {
     }
 
     /// Returns whether `other` covers only tenants and streams that this grant covers.
-    ///
-    /// Selectors are compared matcher by matcher, so a narrower selector that is written differently is not recognized.
     fn contains(&self, other: &Self) -> bool {
         let tenants = self.tenants.is_empty() || !other.tenants.is_empty() && other.tenants.is_subset(&self.tenants);
         // A grant that can only write needs no matching stream selector, because selectors do not restrict writes.
         let write_only = other.roles.iter().all(|role| *role == Role::Write);
-        tenants && (write_only || self.matchers.iter().all(|matcher| other.matchers.contains(matcher)))
+        tenants && (write_only || super::StreamScope(&self.matchers).includes(&other.matchers))
     }
 }
 
@@ -81,7 +79,7 @@ impl Principal {
                 self.check_tenant_access(tenant)?;
                 require(!self.has_stream_selector(), &|| AccessError::LimitedToSomeStreams { name: name() })
             }
-            AccessOperation::SetLimits { tenant, before, after } => {
+            AccessOperation::SetLimits { tenant, is_stricter } => {
                 self.authorize(AccessOperation::Use(Role::Admin))?;
                 self.check_tenant_access(tenant)?;
                 // Require a cluster-wide admin in two cases. A tenant's limits also affect streams outside the caller's stream selector,
@@ -89,7 +87,7 @@ impl Principal {
                 if self.has_stream_selector() || tenant == AUDIT_TENANT {
                     return self.authorize(AccessOperation::ClusterWide(Role::Admin));
                 }
-                let allowed = !self.grant.is_restricted() || after.is_within(&before);
+                let allowed = !self.grant.is_restricted() || is_stricter;
                 require(allowed, &|| AccessError::HigherLimits { name: name() })
             }
         }

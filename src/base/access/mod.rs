@@ -5,8 +5,10 @@
 
 mod authorize;
 mod error;
+mod quota;
 mod rate_limit;
 mod redact;
+mod scope;
 mod tenant;
 mod token;
 
@@ -21,8 +23,10 @@ use crate::matcher::Matcher;
 
 pub use authorize::AccessOperation;
 pub use error::AccessError;
+pub use quota::{Quota, Usage, tenant_share};
 pub use rate_limit::{RateLimit, TenantRateLimiter};
 pub use redact::{REDACTED, TOKEN_PREFIX, contains_token, redact};
+pub use scope::{HISTORY_SERVICE, SAMPLES_SERVICE, SELECTOR_LABEL, StreamScope};
 pub use tenant::{AUDIT_TENANT, SINGLE_TENANT, TenantLimits, check_tenant};
 pub use token::{Token, TokenHash, TokensAndTenantLimits, token_hash_hex};
 

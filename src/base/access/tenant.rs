@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{AccessError, RateLimit};
+use super::{AccessError, Quota, RateLimit};
 use crate::id::ClusterVersion;
 use crate::limits;
 
@@ -34,6 +34,9 @@ pub struct TenantLimits {
     pub tails: Option<u64>,
     /// How long the tenant's records remain visible.
     pub retention_seconds: Option<u64>,
+    /// Any but the default needs cluster version 11. It must stay the last field, because fields are encoded by position.
+    #[serde(default, skip_serializing_if = "Quota::is_default")]
+    pub quota: Quota,
 }
 
 impl TenantLimits {
@@ -57,17 +60,18 @@ impl TenantLimits {
     }
 
     /// Returns whether these limits are at least as strict as `other`.
-    pub(super) fn is_within(&self, other: &Self) -> bool {
+    pub fn is_within(&self, other: &Self) -> bool {
         // Without its own stream limit, a tenant has the cluster's default, which is only known to be at least the built-in one.
         if other.streams.is_none() && self.streams.is_some_and(|own| own > limits::STREAMS_PER_TENANT_MAX as u64) {
             return false;
         }
         let bounds = |limits: &Self| {
-            let Self { rate_bytes: _, burst_bytes: _, streams, queries, tails, retention_seconds } = *limits;
+            let Self { rate_bytes: _, burst_bytes: _, streams, queries, tails, retention_seconds, quota: _ } = *limits;
             let (rate, burst) = limits.rate().map(|rate| (rate.bytes, rate.burst)).unzip();
             [rate, burst, streams, queries, tails, retention_seconds].map(|bound| bound.unwrap_or(u64::MAX))
         };
-        bounds(self).into_iter().zip(bounds(other)).all(|(own, other)| own <= other)
+        self.quota.is_within(other.quota)
+            && bounds(self).into_iter().zip(bounds(other)).all(|(own, other)| own <= other)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{CATALOGUE_BYTES_PER_KIND_MAX, CATALOGUE_OBJECTS_PER_KIND_MAX, KIB, MIB};
+use super::{CATALOGUE_OBJECTS_PER_KIND_MAX, KIB, MIB};
 
 /// The maximum size of a rule file, and of its contents once aliases are expanded.
 pub const RULE_FILE_BYTES_MAX: usize = 16 * MIB;
@@ -20,7 +20,7 @@ pub const RULES_PER_TENANT_MAX: usize = 10_000;
 pub const RULES_MAX: usize = 16_000;
 /// The maximum number of labels, annotations, receivers or `by` names of a rule.
 pub const RULE_PARTS_MAX: usize = 64;
-/// The maximum number of regular expressions in the templates of a group. Every node keeps them compiled.
+/// The maximum number of regular expressions in the templates of a group, which bounds the time to check a file.
 pub const RULE_GROUP_REGEXES_MAX: usize = 1_000;
 /// The default time between a group's evaluations, as in Prometheus.
 pub const RULE_INTERVAL: Duration = Duration::from_mins(1);
@@ -32,8 +32,8 @@ pub const RULE_DURATION_MAX: Duration = Duration::from_hours(366 * 24);
 pub const RULE_OBJECT_RAW_BYTES_MAX: usize = 8 * MIB;
 /// The maximum size of an alert's labels, so that its history fits in a record's fields.
 pub const ALERT_LABELS_BYTES_MAX: usize = 8 * KIB;
-/// The stored size of one tenant's rule states above which none of them may gain alerts.
-pub const RULE_STATE_BYTES_PER_TENANT_MAX: usize = CATALOGUE_BYTES_PER_KIND_MAX / 2;
+/// The stored size up to which a rule keeps its waiting notifications, however little room its tenant has.
+pub const RULE_STATE_BYTES_KEPT: usize = 32 * KIB;
 
 /// The number of queries that the evaluator runs at once, which leaves most of `QUERIES_RUNNING_MAX` to users.
 pub const RULE_QUERIES_MAX: usize = 4;
@@ -101,6 +101,8 @@ pub const BACKTEST_EVALUATIONS_MAX: u64 = 610_000;
 pub const BACKTEST_POINTS_PER_QUERY: u32 = 1_440;
 /// The number of alerts that a backtest lists per request.
 pub const BACKTEST_ALERTS_LISTED: usize = 1_000;
+/// The number of backtests that one tenant runs at once. Each keeps its group compiled.
+pub const BACKTESTS_PER_TENANT_MAX: usize = 2;
 
 const _: () = assert!(RULES_MAX < CATALOGUE_OBJECTS_PER_KIND_MAX);
 const _: () = assert!(RULES_MAX * (RULE_ERROR_BYTES_MAX + 100) < super::MESSAGE_BYTES_MAX);

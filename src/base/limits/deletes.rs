@@ -17,13 +17,20 @@ pub const CATALOGUE_OBJECTS_PER_KIND_MAX: usize = 16_384;
 /// The maximum total size of the objects of one kind. Every node keeps them in memory, and writes them with each metadata snapshot.
 pub const CATALOGUE_BYTES_PER_KIND_MAX: usize = 8 * MIB;
 
-/// The maximum number of delete requests that hide records. A query tests each block against those of its tenant.
+/// The default quota of one tenant for the encoded size of each kind of object. It leaves the others almost as much.
+pub const QUOTA_BYTES: usize = CATALOGUE_BYTES_PER_KIND_MAX / 2;
+/// The default quota of one tenant for its tokens, its rule groups and its rule states.
+pub const QUOTA_OBJECTS: usize = 10_000;
+/// The default quota of one tenant for delete requests that hide records. A query tests each block against them.
+pub const QUOTA_DELETES: usize = 640;
+
+/// Below cluster version 11, the maximum number of delete requests that hide records.
 pub const DELETES_OPEN_MAX: usize = 256;
 /// The maximum number of those that belong to one tenant, so that it cannot keep others from deleting.
 pub const DELETES_OPEN_PER_TENANT_MAX: usize = 64;
 /// The number of finished delete requests that stay listed. Older ones remain in the audit log.
 pub const DELETES_FINISHED_KEPT: usize = 1_000;
-/// The maximum length of a delete request's query. All open requests fit in the catalogue.
+/// The maximum length of a delete request's query.
 pub const DELETE_QUERY_BYTES_MAX: usize = 16 * KIB;
 /// The default time during which a delete can be cancelled, as in Loki.
 pub const DELETE_GRACE: Duration = Duration::from_hours(24);

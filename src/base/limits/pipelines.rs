@@ -1,5 +1,7 @@
 //! Limits of ingest pipelines.
 
+use std::time::Duration;
+
 use super::{BLOCK_RAW_BYTES, CATALOGUE_OBJECT_BYTES_RAISED_MAX, KIB, MIB};
 
 /// The maximum size of a pipeline's file.
@@ -14,6 +16,10 @@ pub const REDACTION_TEXT_BYTES_MAX: usize = 64;
 pub const REDACTION_SEARCHED_SECRETS_MAX: usize = 64;
 /// The maximum uncompressed size of a part after its pipeline, which is over four times the largest input.
 pub const PIPELINE_OUTPUT_BYTES_MAX: usize = 2 * MIB;
+/// The CPU time that a request may spend in its pipeline for each MiB of records or part of one. Ordinary pipelines need a hundredth.
+pub const PIPELINE_TIME_PER_MIB: Duration = Duration::from_secs(2);
+/// The part of that time after which the request's thread gives way to other work.
+pub const PIPELINE_SLOW_DIVISOR: u32 = 40;
 
 const _: () = assert!(PIPELINE_BYTES_MAX + 4 * KIB < CATALOGUE_OBJECT_BYTES_RAISED_MAX);
 const _: () = assert!(PIPELINE_OUTPUT_BYTES_MAX <= BLOCK_RAW_BYTES);

@@ -116,6 +116,12 @@ impl<R> Coordinator<R> {
         }
     }
 
+    /// Takes over the tenants' quotas.
+    pub fn set_quotas(&mut self, tenants: &BTreeMap<String, millpond_base::access::TenantLimits>) {
+        let own = tenants.iter().filter(|(_, limits)| !limits.quota.is_default());
+        self.offsets.quotas = own.map(|(tenant, limits)| (tenant.clone(), limits.quota)).collect();
+    }
+
     pub fn handle(&mut self, now: Now, event: Event<R>) -> Vec<Effect<R>> {
         let mut effects = Vec::new();
         match event {

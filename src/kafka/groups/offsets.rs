@@ -8,9 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use millpond_base::access::{Quota, Usage, tenant_share};
 use millpond_base::consumer::SavedGroup;
 use millpond_base::{limits, mutant};
-use millpond_cluster::{Catalogue, CatalogueValue, ClusterCommand, ObjectChange, UndecodableObject};
+use millpond_cluster::{
+    CAPACITY, Catalogue, CatalogueValue, ClusterCommand, ObjectChange, QuotaKind, UndecodableObject,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Effect, GroupId};
@@ -37,7 +40,7 @@ pub struct GroupOffsets {
 }
 
 impl CatalogueValue for GroupOffsets {
-    const KIND: &'static str = "group-offsets";
+    const KIND: &'static str = QuotaKind::GroupOffsets.as_str();
 }
 
 impl GroupId {
@@ -98,6 +101,8 @@ struct Change<R> {
 #[derive(Debug)]
 pub(super) struct OffsetStore<R> {
     stored: Catalogue,
+    /// The quotas that differ from the default, by tenant.
+    pub(super) quotas: BTreeMap<String, Quota>,
     /// The changes in the outstanding entry, by object name.
     writing: BTreeMap<String, Change<R>>,
     /// The later changes, which build on those.
@@ -109,7 +114,8 @@ pub(super) struct OffsetStore<R> {
 
 impl<R> OffsetStore<R> {
     pub(super) fn new(stored: Catalogue) -> Self {
-        Self { stored, writing: BTreeMap::new(), queued: BTreeMap::new(), order: VecDeque::new(), last_flush: None }
+        let (quotas, writing, queued, order) = Default::default();
+        Self { stored, quotas, writing, queued, order, last_flush: None }
     }
 
     /// Returns a group's offsets after all accepted changes.
@@ -184,21 +190,19 @@ impl<R> OffsetStore<R> {
 
     /// Checks the limits before the catalogue does, because it would refuse the changes of all groups in the entry.
     fn has_room(&self, name: &str, tenant: &str, weight: usize) -> bool {
-        let fits = |prefix: &str, (count_max, bytes_max): (usize, usize)| {
+        let usage = |prefix: &str| -> Usage {
             let stored = self.stored.list::<GroupOffsets>(prefix).map(|(name, _, bytes)| (name, name.len() + bytes));
             let changes = self.writing.iter().chain(&self.queued).map(|(name, change)| (name.as_str(), change.weight));
             let others = stored.chain(changes).filter(|(other, _)| other.starts_with(prefix) && *other != name);
-            let (count, bytes) = others.fold((1, weight), |(count, bytes), (_, size)| (count + 1, bytes + size));
-            count <= count_max && bytes <= bytes_max
+            others.map(|(_, bytes)| bytes).chain([weight]).map(Usage::of).sum()
         };
+        let (own, all) = (usage(&tenant_prefix(tenant)), usage(""));
+        let quota = QuotaKind::GroupOffsets.limit(self.quotas.get(tenant).copied().unwrap_or_default());
         // The margin is for the groups in the same entry whose offsets take more bytes than before.
-        let of_all = (
-            limits::CATALOGUE_OBJECTS_PER_KIND_MAX,
-            limits::CATALOGUE_BYTES_PER_KIND_MAX - 2 * limits::GROUP_OFFSETS_BYTES_MAX,
-        );
+        let capacity = CAPACITY.bytes - 2 * limits::GROUP_OFFSETS_BYTES_MAX as u64;
         weight <= limits::GROUP_OFFSETS_BYTES_MAX
-            && fits(&tenant_prefix(tenant), limits::GROUPS_PER_TENANT_MAX)
-            && fits("", of_all)
+            && own.objects <= quota.objects.min(tenant_share(CAPACITY.objects, all.objects - own.objects))
+            && own.bytes <= quota.bytes.min(tenant_share(capacity, all.bytes - own.bytes))
     }
 
     pub(super) fn read(

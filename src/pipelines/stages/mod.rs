@@ -19,6 +19,7 @@ use toml::{Table, Value};
 use self::query::{Passes, RecordQuery, UNKNOWN};
 pub(crate) use self::split::StreamQueries;
 use self::steps::StepKind;
+use crate::Pace;
 use crate::record::{JsonOutcome, LineKind, ParseState, PipelineRecord};
 
 const REDACT: &str = "redact";
@@ -82,6 +83,7 @@ impl Verdict {
 /// What one stage has while it runs on one part.
 pub(crate) struct StageContext<'a> {
     bounds: &'a TimestampBounds,
+    pace: &'a Pace<'a>,
     /// Whether any stage of the pipeline follows secrets.
     keeps_earlier: bool,
     /// Whether the selector of `match` selects the previous record's stream.
@@ -93,9 +95,16 @@ pub(crate) struct StageContext<'a> {
 }
 
 impl<'a> StageContext<'a> {
-    pub(crate) fn new(stages: &[ConditionalStage], bounds: &'a TimestampBounds) -> Self {
+    pub(crate) fn new(stages: &[ConditionalStage], bounds: &'a TimestampBounds, pace: &'a Pace<'a>) -> Self {
         let keeps_earlier = stages.iter().any(|stage| stage.stage.follows_secrets());
-        Self { bounds, keeps_earlier, selected: LabelsMemo(None), relabelled: LabelsMemo(None), names: Vec::new() }
+        Self {
+            bounds,
+            pace,
+            keeps_earlier,
+            selected: LabelsMemo(None),
+            relabelled: LabelsMemo(None),
+            names: Vec::new(),
+        }
     }
 }
 
@@ -168,6 +177,9 @@ impl ConditionalStage {
 
     /// If the condition cannot be evaluated, only a redaction runs.
     pub(crate) fn matches(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> bool {
+        if !context.pace.step(record.record.line.len()) {
+            return false;
+        }
         let Some(query) = &self.condition else { return true };
         if !context.selected.get(&record.labels, || query.selects(&record.labels)) {
             return false;

@@ -8,7 +8,7 @@ use millpond_base::label::{Labels, sent_name};
 use millpond_base::limits;
 use millpond_base::record::{Record, StreamRecords};
 use millpond_decode::protocol::{DecodeOptions, RequestBodyFormat, TimestampBounds, decode};
-use millpond_pipelines::{OutputTooLarge, Pipeline, PipelineCounts, PipelineOutput, RunOptions, StageFailure};
+use millpond_pipelines::{Pace, Pipeline, PipelineCounts, PipelineOutput, RunError, RunOptions, StageFailure};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
@@ -158,9 +158,19 @@ fn output_is_bounded_and_can_be_reduced_by_the_copies_of_the_line() {
     );
     let line = "x".repeat(1_000);
     let input = stream(&[line.as_str(); 450], &[("sent", "x")]);
-    assert_eq!(pipeline.apply(&input, &BOUNDS), Err(OutputTooLarge));
+    assert_eq!(pipeline.apply(&input, &BOUNDS), Err(RunError::OutputTooLarge));
     let output = pipeline.run(&input, &BOUNDS, RunOptions { sheds: true, ..RunOptions::default() }).unwrap();
     assert!(shown(&output)[0].ends_with("| sent=x e=e") && output.1.shed == 450);
+}
+
+#[test]
+fn a_pipeline_that_is_stopped_inside_a_line_has_no_output() {
+    let (pipeline, checks) = (pipeline(r"{kind='redact', patterns=['\S+@\S+|\d{4}']}"), std::cell::Cell::new(0));
+    let sent = stream(&[&"1234,".repeat(40_000)], &[]);
+    let must_stop = || checks.replace(checks.get() + 1) % 5 == 4;
+    assert_eq!(pipeline.run_at(&sent, &BOUNDS, RunOptions::default(), &Pace::new(&must_stop)), Err(RunError::Stopped));
+    assert_eq!(pipeline.redact(&sent, &BOUNDS, &Pace::new(&must_stop)), Err(RunError::Stopped));
+    assert_eq!(checks.get(), 10);
 }
 
 /// Keys that collide with each other, with a label or with a reserved name.
@@ -211,7 +221,7 @@ fn a_kafka_message_is_only_redacted_but_a_match_still_sees_the_earlier_stages() 
     let stages = r#"{kind='labels', set={team='pay'}}, {kind='drop', match='{app="shop"}'},
         {kind='redact', match='{team="pay"}', patterns=['shop|binary|\d+']}"#;
     let sent = stream(&["pin 1234"], &[("kafka_key", "shop"), ("kafka_encoding", "0=binary")]);
-    let (output, counts) = pipeline(stages).redact(&sent, &BOUNDS).unwrap();
+    let (output, counts) = pipeline(stages).redact(&sent, &BOUNDS, &Pace::unlimited()).unwrap();
     let Record { line, metadata, .. } = &output[0].records[0];
     assert_eq!((&output[0].labels, line.as_str(), counts.redacted), (&sent[0].labels, "pin [REDACTED]", 1));
     assert!(metadata.contains(&("kafka_key".into(), "[REDACTED]".into())));
@@ -221,7 +231,8 @@ fn a_kafka_message_is_only_redacted_but_a_match_still_sees_the_earlier_stages() 
 #[test]
 fn a_kafka_header_stays_a_header_when_its_name_is_redacted() {
     let sent = stream(&["v"], &[("header_a@example.com", "1"), ("header_b@example.com", "2"), ("header_z", "3")]);
-    let (output, _) = pipeline("{kind='redact', builtin=['email']}").redact(&sent, &BOUNDS).unwrap();
+    let (output, _) =
+        pipeline("{kind='redact', builtin=['email']}").redact(&sent, &BOUNDS, &Pace::unlimited()).unwrap();
     let fields = output[0].records[0].metadata.iter();
     let fields: Vec<_> = fields.map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned())).collect();
     millpond_decode::protocol::kafka::StoredMessage::new(0, "v", &fields).with_message(|message| {

@@ -23,7 +23,7 @@ use crate::commands::{TenantScopedNodesArgs, pluralize};
 Nothing changes unless all files are valid. Then the groups are stored one by one, and --prune deletes last. If a request fails, the
 command stops and lists what it has not applied. It is safe to run again.
 
-A new group reads only the records that your credential may read. An updated group keeps its selector.
+A new group reads only the records that your credential may read. An updated group keeps its selector, unless you pass --selector.
 
 Exit codes: 0 success, 1 an invalid file or a failure, 2 usage error."#)]
 pub(crate) struct ApplyArgs {
@@ -32,6 +32,9 @@ pub(crate) struct ApplyArgs {
     /// Also delete the other groups of these files' namespaces
     #[arg(long)]
     prune: bool,
+    /// Limit these groups to the streams of a selector, instead of the one that they have; '{}' means all that you may read
+    #[arg(long, value_name = "SELECTOR")]
+    selector: Option<String>,
     /// Print what would change, without changing it
     #[arg(long)]
     dry_run: bool,
@@ -99,9 +102,9 @@ impl Step {
     }
 
     /// Makes the change, and returns the node's warnings.
-    async fn run(&self, client: &RulesClient) -> Result<Vec<String>> {
+    async fn run(&self, client: &RulesClient, select: Option<&str>) -> Result<Vec<String>> {
         match self.change {
-            Change::Create | Change::Update => client.put(&self.namespace, &self.spec).await,
+            Change::Create | Change::Update => client.put(&self.namespace, &self.spec, select).await,
             Change::Delete => client.delete(&self.namespace, Some(&self.spec.name)).await.map(|_| Vec::new()),
             Change::Keep => Ok(Vec::new()),
         }
@@ -137,13 +140,17 @@ async fn prepare(args: &ApplyArgs) -> Result<(RulesClient, Vec<Step>)> {
             .with_context(|| format!("cannot read the stored groups of {}", full_name(&[namespace])))?;
         stored.extend(groups.into_iter().map(|group| ((namespace.clone(), group.spec.name.clone()), group.spec)));
     }
-    Ok((client, plan(wanted, stored, args.prune)))
+    let mut steps = plan(wanted, stored, args.prune);
+    // A listing does not show selectors.
+    let kept = steps.iter_mut().filter(|step| args.selector.is_some() && step.change == Change::Keep);
+    kept.for_each(|step| step.change = Change::Update);
+    Ok((client, steps))
 }
 
 pub(super) async fn apply(args: &ApplyArgs) -> Result<()> {
     let (client, steps) = prepare(args).await.context("nothing was changed")?;
     for (at, step) in steps.iter().enumerate() {
-        let outcome = if args.dry_run { Ok(Vec::new()) } else { step.run(&client).await };
+        let outcome = if args.dry_run { Ok(Vec::new()) } else { step.run(&client, args.selector.as_deref()).await };
         let warnings = outcome.with_context(|| report_rest(&steps, at, client.is_outcome_unknown()))?;
         let rules = pluralize(step.spec.rules.len() as u64, "rules");
         // A closed pipe must not end the command early, because it would then exit with 0.

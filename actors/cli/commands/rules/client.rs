@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use hyper::Method;
 use millpond_api::rules::{RULER_PATH, Success};
 use millpond_client::ErrorCode;
@@ -53,8 +53,16 @@ impl RulesClient {
     }
 
     /// Stores a group, and returns the node's warnings.
-    pub(super) async fn put(&self, namespace: &str, group: &GroupSpec) -> Result<Vec<String>> {
-        Ok(self.post::<Success<()>>(Policy::Repeatable, &ruler_path([namespace]), group).await?.warnings)
+    pub(super) async fn put(&self, namespace: &str, group: &GroupSpec, select: Option<&str>) -> Result<Vec<String>> {
+        let path = ruler_path([namespace]);
+        let Some(select) = select else {
+            return Ok(self.post::<Success<()>>(Policy::Repeatable, &path, group).await?.warnings);
+        };
+        let path = format!("{path}?select={}", percent_encode(select));
+        let request =
+            Request { policy: Policy::Repeatable, ..Request::new(Method::PUT, &path, group.to_yaml().into()) };
+        let stored = self.0.json::<Success<()>>(&request).await;
+        Ok(stored.context("cannot set the selector, which needs nodes of 0.3.0 or later")?.warnings)
     }
 
     /// Deletes a group or a whole namespace. Returns false if it did not exist.

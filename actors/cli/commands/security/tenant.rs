@@ -6,13 +6,13 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_actors::runtime::timestamp;
-use millpond_api::access::SetTenantLimitsRequest;
-use millpond_core::access::TenantLimits;
+use millpond_api::access::{KindQuotaReport, QUOTA_PATH, QuotaReport, SetTenantLimitsRequest};
+use millpond_core::access::{Quota, TenantLimits};
 use millpond_core::config::ConfigDuration;
 use serde_json::json;
 
 use crate::cluster::admin::{post, print_result};
-use crate::commands::{ReportArgs, ResultArgs, bytes_argument, fetch_json, human_bytes};
+use crate::commands::{ReportArgs, ResultArgs, bytes_argument, fetch_json, human_bytes, percent_encode};
 use crate::output::table::{Table, or_dash};
 
 const PATH: &str = "/api/v1/tenants";
@@ -33,6 +33,20 @@ pub(crate) enum Command {
     /// List the tenants that have limits
     #[command(visible_alias = "ls", after_help = "Example:\n  millpond tenant list")]
     List(ReportArgs),
+    Usage(UsageArgs),
+}
+
+/// Show how much of its quota a tenant's tokens, rules, alerts, delete requests, pipeline, feeds and consumer groups take
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"The limit is the quota, or what the other tenants leave if that is less.
+
+Example:
+  millpond tenant usage acme"#)]
+pub(crate) struct UsageArgs {
+    /// Tenant name
+    tenant: String,
+    #[command(flatten)]
+    report: ReportArgs,
 }
 
 /// Set a tenant's limits, replacing all of its current limits
@@ -61,6 +75,12 @@ pub(crate) struct SetLimitsArgs {
     /// Retention period; older records are hidden from queries and rejected on ingest. None is removed before `retention.free_after` has passed
     #[arg(long, value_name = "DURATION", value_parser = retention_argument)]
     retention: Option<Duration>,
+    /// Maximum number of stored objects of each kind, instead of the defaults that `millpond tenant usage` shows
+    #[arg(long, value_name = "N")]
+    quota_objects: Option<u64>,
+    /// Maximum size of the stored objects of each kind
+    #[arg(long, value_name = "BYTES", value_parser = bytes_argument)]
+    quota_bytes: Option<u64>,
     #[command(flatten)]
     common: ResultArgs,
 }
@@ -93,13 +113,17 @@ pub(crate) async fn run(command: Command) -> Result<()> {
         Command::Set(args) => set(args).await,
         Command::Clear(ClearLimitsArgs { tenant, common }) => change(&common, tenant, None).await,
         Command::List(args) => list(&args).await,
+        Command::Usage(args) => usage(&args).await,
     }
 }
 
 async fn set(args: SetLimitsArgs) -> Result<()> {
-    let SetLimitsArgs { tenant, rate, burst, streams, queries, tails, retention, common } = args;
+    let SetLimitsArgs { tenant, rate, burst, streams, queries, tails, retention, quota_objects, quota_bytes, common } =
+        args;
     let retention_seconds = retention.map(|kept| kept.as_secs());
-    let limits = TenantLimits { rate_bytes: rate, burst_bytes: burst, streams, queries, tails, retention_seconds };
+    let quota = Quota { objects: quota_objects, bytes: quota_bytes };
+    let limits =
+        TenantLimits { rate_bytes: rate, burst_bytes: burst, streams, queries, tails, retention_seconds, quota };
     ensure!(
         limits != TenantLimits::default(),
         "no limit was given; to remove all limits, run `millpond tenant clear {tenant}`"
@@ -115,6 +139,25 @@ async fn change(common: &ResultArgs, tenant: String, limits: Option<TenantLimits
         None => format!("removed the limits of tenant {}", request.tenant),
     };
     print_result(common.json, &json!({ "tenant": request.tenant, "limits": limits }), &message)
+}
+
+async fn usage(UsageArgs { tenant, report }: &UsageArgs) -> Result<()> {
+    let quota: QuotaReport =
+        fetch_json(&report.nodes, &format!("{QUOTA_PATH}?tenant={}", percent_encode(tenant))).await?;
+    if report.json {
+        return Ok(say!("{}", serde_json::to_string_pretty(&quota)?)?);
+    }
+    let mut table = Table::left_aligned(["KIND", "OBJECTS", "LIMIT", "SIZE", "LIMIT"]);
+    for KindQuotaReport { kind, used, limit, .. } in quota.kinds {
+        table.push([
+            kind,
+            used.objects.to_string(),
+            limit.objects.to_string(),
+            human_bytes(used.bytes),
+            human_bytes(limit.bytes),
+        ]);
+    }
+    Ok(table.print()?)
 }
 
 async fn list(args: &ReportArgs) -> Result<()> {

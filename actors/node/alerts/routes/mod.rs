@@ -49,6 +49,7 @@ pub fn routes(alerts: &AlertsHandle) -> Routes {
         }
         writes = writes.post(namespace, write, ruler::put);
     }
+    let writes = writes.route(&[Method::PUT], RULER_PATHS[0][1], write, ruler::put);
     reads.build().merge(writes.build())
 }
 
@@ -81,7 +82,8 @@ async fn read_group(alerts: &AlertsHandle, request: Request, namespace: String) 
     check_name(&namespace).map_err(|why| RequestError::bad_request(format!("invalid namespace: {why}")))?;
     let body = read_limited(request.into_body(), limits::RULE_GROUP_BYTES_MAX).await?;
     let text = String::from_utf8(body.into()).map_err(|_| RequestError::bad_request("the body is not UTF-8"))?;
-    let spec = alerts.compute(move || parse_group(&text)).await?.map_err(RequestError::bad_request)?;
+    // Its name is not known yet, so neither is the room that it frees.
+    let spec = alerts.within_memory(&tenant, None, move || parse_group(&text)).await?;
     Ok(OwnedGroup {
         tenant,
         namespace,

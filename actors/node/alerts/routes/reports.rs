@@ -6,9 +6,10 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use millpond_api::rules::{AlertsReport, ReceiverReport, ReceiversReport, RuleType, RulesReport, Success};
+use millpond_core::access::StreamScope;
 use millpond_core::query::plan;
 use millpond_core::query::time::{parse_duration, parse_time};
-use millpond_core::rules::records::{hidden_from, history_query};
+use millpond_core::rules::records::history_query;
 use millpond_core::time::nanos;
 
 use super::{own_tenant, read_group};
@@ -20,6 +21,7 @@ use crate::http::common::headers::tenant_header;
 use crate::http::common::params::RequestParams;
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
+use crate::metadata::routes::listing::{ListingOwner, json_listing};
 use crate::query::QueryScope;
 
 /// The default time range of the history and of a backtest.
@@ -31,7 +33,7 @@ fn access(request: &Request) -> Result<(QueryScope, GroupVisibility), RequestErr
     let (tenant, selector) =
         (principal.query_tenants(tenant_header(request.headers())?)?, principal.grant.matchers.clone());
     let tenants = tenant.as_ref().map(|names| names.split('|').map(str::to_owned).collect());
-    let (principal, restrictions) = (principal.name.clone(), hidden_from(&selector));
+    let (principal, restrictions) = (principal.name.clone(), StreamScope(&selector).hidden());
     Ok((
         QueryScope { principal, tenant: tenant.map(Into::into), restrictions, tenant_label: false },
         GroupVisibility { tenants, selector },
@@ -61,16 +63,20 @@ pub(super) async fn rules(alerts: AlertsHandle, request: Request) -> Result<Resp
     };
     let (namespaces, groups, names) = (all("file"), all("rule_group"), all("rule_name"));
     let filter = RuleFilter { kind, namespaces, groups, names, excludes_alerts: params.flag("exclude_alerts")? };
-    let (groups, warnings) = alerts.report(&visibility, filter).await?;
-    Ok(json(StatusCode::OK, &Success::new(RulesReport { groups }, warnings)))
+    let (owner, reporter) = (ListingOwner::of(&request)?, alerts.reporter(&visibility, filter).await?);
+    let build = || Ok(reporter.build().map(|(groups, warnings)| Success::new(RulesReport { groups }, warnings))?);
+    json_listing(&alerts.context, owner, build).await
 }
 
 pub(super) async fn alerts(alerts: AlertsHandle, request: Request) -> Result<Response, RequestError> {
     let (_, visibility) = access(&request)?;
-    let (groups, warnings) = alerts.report(&visibility, RuleFilter::default()).await?;
-    let alerts =
-        groups.into_iter().flat_map(|group| group.rules).filter_map(|rule| rule.alerting).flat_map(|rule| rule.alerts);
-    Ok(json(StatusCode::OK, &Success::new(AlertsReport { alerts: alerts.collect() }, warnings)))
+    let (owner, reporter) = (ListingOwner::of(&request)?, alerts.reporter(&visibility, RuleFilter::default()).await?);
+    let build = || {
+        let (groups, warnings) = reporter.build()?;
+        let rules = groups.into_iter().flat_map(|group| group.rules).filter_map(|rule| rule.alerting);
+        Ok(Success::new(AlertsReport { alerts: rules.flat_map(|rule| rule.alerts).collect() }, warnings))
+    };
+    json_listing(&alerts.context, owner, build).await
 }
 
 pub(super) async fn history(alerts: AlertsHandle, request: Request) -> Result<Response, RequestError> {

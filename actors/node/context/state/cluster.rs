@@ -6,6 +6,15 @@ use millpond_core::cluster::ClusterState;
 use millpond_core::id::{ClusterVersion, NodeId, ShardId};
 use tokio::sync::watch;
 
+/// One version of an object of the catalogue.
+#[derive(Clone, Debug)]
+pub struct ObjectKey {
+    pub tenant: String,
+    pub name: String,
+    /// Differs whenever the object would compile to something else.
+    pub version: u64,
+}
+
 /// The cluster state as last applied on this node. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterView(watch::Sender<Arc<ClusterState>>);

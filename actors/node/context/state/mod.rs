@@ -42,8 +42,8 @@ use prometheus_client::metrics::MetricType;
 use tokio::time::Instant;
 
 pub use self::announcement::NodeAnnouncement;
-pub use self::cluster::ClusterView;
-pub use self::deletes::{ActiveDeletes, DeleteTable, StageTarget};
+pub use self::cluster::{ClusterView, ObjectKey};
+pub use self::deletes::{ActiveDeletes, DeleteTable, HidingRequest, StageTarget};
 pub(crate) use self::disk::DropPause;
 pub use self::disk::{DiskSpaceLevel, DiskState};
 pub use self::freshness::{ClusterStateConfirmation, ClusterStateLease};

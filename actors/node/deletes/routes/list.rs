@@ -6,7 +6,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use millpond_api::deletes::{DeleteReport, DeleteStageReport, DeletesReport};
-use millpond_core::access::Principal;
+use millpond_core::access::{Principal, StreamScope};
 use millpond_core::backup::held_advice;
 use millpond_core::cluster::{ClusterState, ErasureProgress, StorageReports, Versioned};
 use millpond_core::deletion::{DeleteRequest, DeleteStage};
@@ -40,7 +40,7 @@ impl Visibility {
     pub(super) fn includes(&self, request: &DeleteRequest) -> bool {
         let Principal { name, grant, .. } = &*self.principal;
         let is_within_selector = match request.selection() {
-            Some(selection) => grant.matchers.iter().all(|matcher| selection.restriction.contains(matcher)),
+            Some(selection) => StreamScope(&grant.matchers).includes(&selection.restriction),
             // The selector was dropped with the query, so only the name is left to compare.
             None => grant.matchers.is_empty() || request.requested_by == **name,
         };

@@ -47,7 +47,7 @@ impl From<DeleteError> for RequestError {
             | DeleteError::QueryLost { .. }
             | DeleteError::NotHeld { .. } => StatusCode::BAD_REQUEST,
             DeleteError::UpgradeUnfinished => StatusCode::CONFLICT,
-            DeleteError::TooMany { .. } => StatusCode::TOO_MANY_REQUESTS,
+            DeleteError::TooMany { .. } | DeleteError::NoRoom(_) => StatusCode::TOO_MANY_REQUESTS,
             DeleteError::NotFound { .. } => StatusCode::NOT_FOUND,
             DeleteError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
             DeleteError::Unconfirmed { .. } => StatusCode::GATEWAY_TIMEOUT,

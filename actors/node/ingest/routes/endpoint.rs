@@ -98,7 +98,8 @@ impl IngestEndpoint {
         body: Body,
     ) -> Result<IngestResult, RequestError> {
         let admitted = content.and_then(|content| {
-            Ok((self.ingest.check_rate_limit(content)?, self.ingest.admit(declared_length(&body)?)?))
+            let content = self.ingest.check_rate_limit(content)?;
+            self.ingest.admit(&content, declared_length(&body)?).map(|charge| (content, charge))
         });
         let (content, mut charge) = match admitted {
             Ok(admitted) => admitted,

@@ -169,6 +169,7 @@ impl IngestRelay {
             preset: self.preset.clone(),
             is_import: false,
         })?;
-        Ok(self.ingest.admission.submit(content, body.clone(), self.ingest.admit(0)?).await)
+        let reservation = self.ingest.admit(&content, 0)?;
+        Ok(self.ingest.admission.submit(content, body.clone(), reservation).await)
     }
 }

@@ -110,9 +110,13 @@ impl Consumer {
         Ok(catalogue)
     }
 
-    pub(super) fn topic(&self, catalogue: &Result<Catalogue, ErrorCode>, name: &str) -> Result<Arc<Topic>, ErrorCode> {
-        let topic = Topic::resolve(catalogue.as_ref().map_err(|error| *error)?, &self.tenant, name);
-        topic.map(Arc::new).inspect_err(|refusal| self.port.warn(refusal)).map_err(|refusal| refusal.code)
+    pub(super) async fn topic(
+        &self,
+        catalogue: &Result<Catalogue, ErrorCode>,
+        name: &str,
+    ) -> Result<Arc<Topic>, ErrorCode> {
+        let topic = self.port.kafka.topic(catalogue.as_ref().map_err(|error| *error)?, &self.tenant, name).await;
+        topic.inspect_err(|refusal| self.port.warn(refusal)).map_err(|refusal| refusal.code)
     }
 
     /// Returns true if an offset is that of an earlier cluster or of one of its records, so that it stands for at least the start.
@@ -142,7 +146,7 @@ impl Consumer {
         let deadline = Instant::now() + request.wait.min(limits::KAFKA_FETCH_WAIT_MAX);
         let (catalogue, mut cursors) = (self.catalogue().await, Vec::new());
         for (name, positions) in &request.topics {
-            let (topic, name) = (self.topic(&catalogue, name), Arc::<str>::from(&**name));
+            let (topic, name) = (self.topic(&catalogue, name).await, Arc::<str>::from(&**name));
             cursors.extend(positions.iter().map(|position| self.cursor(&name, topic.clone()?, position)));
         }
         // Reading through the offsets that a recovery skipped would take a million requests.

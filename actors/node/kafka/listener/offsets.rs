@@ -31,7 +31,7 @@ pub(super) async fn list(
     let (catalogue, mut searches) = (consumer.catalogue().await, Vec::new());
     let consumer = &*consumer;
     for (name, lookups) in &lookups {
-        let topic = consumer.topic(&catalogue, name);
+        let topic = consumer.topic(&catalogue, name).await;
         searches.extend(lookups.iter().map(|lookup| answer(consumer, topic.clone(), *lookup)));
     }
     let mut found = stream::iter(searches).buffered(limits::QUERY_FANOUT_MAX).collect::<Vec<_>>().await.into_iter();

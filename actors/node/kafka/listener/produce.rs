@@ -152,7 +152,7 @@ impl Shared {
         let admission = &self.port.service.ingest_handler().admission;
         let content = SubmissionContent::Kafka { tenant: Arc::clone(&self.tenant), batch: batch.clone() };
         // The frame holds the memory of the messages.
-        match admission.admit(0) {
+        match admission.admit(Some(&self.tenant), 0) {
             Ok(reservation) => admission.submit(content, messages.clone(), reservation).await,
             Err(why) => IngestResult::empty(IngestStatus::Unavailable(why)),
         }

@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use millpond_api::kafka::{FeedChange, FeedList, FeedReport, FeedRequest};
 use millpond_core::access::Principal;
-use millpond_core::cluster::{Catalogue, ClusterCommand, ClusterState, Versioned};
+use millpond_core::cluster::{ClusterCommand, ClusterState, Versioned};
 use millpond_core::id::ClusterVersion;
 use millpond_core::kafka::topic::{Feed, Topic, check_name, tenant_prefix};
 use millpond_core::label::Spelling;
@@ -17,14 +17,15 @@ use millpond_core::query::plan::{LogQuery, Query, SortDirection, parse};
 use millpond_core::time::to_rfc3339;
 
 use super::{configured_tenant, read_tenants};
+use crate::context::compiled::CompileError;
 use crate::http::auth::caller_identity;
 use crate::http::common::body::read_json_limited;
-use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::http::route_table::path_param;
 use crate::kafka::{KafkaHandle, scope};
 use crate::metadata::catalogue::update_catalogue;
-use crate::metadata::routes::catalogue::{audited, unavailable, unconfirmed_nodes, upgraded_cluster};
+use crate::metadata::routes::catalogue::{audited, is_restore, unavailable, unconfirmed_nodes, upgraded_cluster};
+use crate::metadata::routes::listing::{ListingOwner, json_listing};
 use crate::query::QueryRequest;
 
 /// JSON takes up to six bytes for one of the query.
@@ -32,14 +33,18 @@ const BODY_BYTES_MAX: usize = 7 * limits::QUERY_TEXT_BYTES_MAX;
 
 pub(super) async fn list(kafka: KafkaHandle, request: Request) -> Result<Response, RequestError> {
     let tenants = read_tenants(&request)?;
-    let mut all = kafka.context.current_cluster().await?.catalogue().all::<Feed>().map_err(unavailable)?;
-    all.retain(|stored| tenants.contains(&stored.value.tenant));
-    all.sort_by(|one, other| (&one.value.tenant, &one.value.name).cmp(&(&other.value.tenant, &other.value.name)));
+    let (owner, cluster) = (ListingOwner::of(&request)?, kafka.context.current_cluster().await?);
     let report = |stored: Versioned<Feed>| {
         let Feed { tenant, name, query, author, changed_at } = stored.value;
         FeedReport { tenant, name, query, author, changed_at: to_rfc3339(changed_at).to_string() }
     };
-    Ok(json(StatusCode::OK, &FeedList { feeds: all.into_iter().map(report).collect() }))
+    let build = move || {
+        let mut all = cluster.catalogue().all::<Feed>().map_err(unavailable)?;
+        all.retain(|stored| tenants.contains(&stored.value.tenant));
+        all.sort_by(|one, other| (&one.value.tenant, &one.value.name).cmp(&(&other.value.tenant, &other.value.name)));
+        Ok(FeedList { feeds: all.into_iter().map(report).collect() })
+    };
+    json_listing(&kafka.context, owner, build).await
 }
 
 /// Returns the tenant and the name of the feed that a request changes.
@@ -51,24 +56,32 @@ fn target(request: &Request) -> Result<(String, String), RequestError> {
 
 pub(super) async fn put(kafka: KafkaHandle, request: Request) -> Result<Response, RequestError> {
     let ((tenant, name), principal) = (target(&request)?, caller_identity(&request)?);
+    let is_limited = !is_restore(&request)?;
     let FeedRequest { query, replace } = read_json_limited(request, BODY_BYTES_MAX).await?;
+    let text = query.clone();
     // The error of the parser has a code and a position.
-    parse(&query)?;
-    if Feed::parse(&query).map_err(RequestError::bad_request)?.spelling() == Spelling::Unicode {
+    let check = move || {
+        Feed::parse(&text).map_err(|why| parse(&text).map_or_else(Into::into, |_| RequestError::bad_request(why)))
+    };
+    if kafka.context.env.compute_for(&tenant, check).await.ok_or(CompileError::Panicked)??.spelling()
+        == Spelling::Unicode
+    {
         upgraded_cluster(&kafka.context, ClusterVersion::RECOVERY, "names beyond ASCII").await?;
     }
     let object = Feed::object_name(&tenant, &name);
     let feed = Feed { tenant, name, query, author: principal.name.to_string(), changed_at: kafka.context.now() };
     let before = upgraded_cluster(&kafka.context, ClusterVersion::KAFKA, "feeds").await?;
     let existed = before.catalogue().get::<Feed>(&object).map_err(unavailable)?.is_some();
+    let within_quota =
+        |cluster: &ClusterState, command| Some(cluster.within_quota(is_limited.then(|| feed.tenant.clone()), command));
     let decide =
         async |cluster: Arc<ClusterState>| match cluster.catalogue().get::<Feed>(&object).map_err(unavailable)? {
             None => {
-                check_new(&kafka, cluster.catalogue(), &principal, &feed).await?;
-                Ok(Some(ClusterCommand::create_object(&object, &feed)))
+                check_new(&kafka, &cluster, &principal, &feed).await?;
+                Ok(within_quota(&cluster, ClusterCommand::create_object(&object, &feed)))
             }
             Some(old) if old.value.query == feed.query => Ok(None),
-            Some(old) if replace => Ok(Some(old.replace(&feed))),
+            Some(old) if replace => Ok(within_quota(&cluster, old.replace(&feed))),
             Some(_) => {
                 let why = format!(
                     "the feed {} exists with another query; to change it, use `feed create --replace`",
@@ -83,26 +96,28 @@ pub(super) async fn put(kafka: KafkaHandle, request: Request) -> Result<Response
         (true, false) => "create",
         (true, true) => "replace",
     };
-    let Feed { tenant, name, query, .. } = feed;
-    let detail = format!("{verb} the feed {name} of tenant {tenant}: {query}");
+    let Feed { tenant, name, .. } = feed;
+    let detail = format!("{verb} the feed {name} of tenant {tenant}");
     let unconfirmed_nodes = unconfirmed_nodes(&kafka.context).await?;
     Ok(audited(&FeedChange { tenant, name, changed, unconfirmed_nodes }, detail))
 }
 
-/// Checks that the tenant has room for another feed, and that its name is not a topic with records.
+/// Checks that a feed's name is not a topic with records. Before the cluster has quotas, it also checks the number of feeds.
 async fn check_new(
     kafka: &KafkaHandle,
-    catalogue: &Catalogue,
+    cluster: &ClusterState,
     principal: &Principal,
     Feed { tenant, name, .. }: &Feed,
 ) -> Result<(), RequestError> {
     let max = limits::FEEDS_PER_TENANT_MAX;
-    if catalogue.list::<Feed>(&tenant_prefix(tenant)).count() >= max {
+    if cluster.version() < ClusterVersion::RECOVERY
+        && cluster.catalogue().list::<Feed>(&tenant_prefix(tenant)).count() >= max
+    {
         return Err(RequestError::bad_request(format!(
             "the tenant {tenant} has {max} feeds, which is the limit; delete one first"
         )));
     }
-    let logs = Topic::resolve(catalogue, tenant, name).map_err(|refusal| unavailable(refusal.message))?.logs;
+    let logs = Topic::labelled(name).logs;
     let newest = LogQuery { logs, start: 0, end: i64::MAX, limit: 1, direction: SortDirection::Backward, after: None };
     let request = QueryRequest::complete(Query::Logs(newest), scope(principal, tenant));
     let has_records = |data| matches!(data, ResultData::Records(records) if !records.is_empty());

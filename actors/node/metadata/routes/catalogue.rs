@@ -2,13 +2,17 @@
 
 use std::sync::Arc;
 
+use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
+use millpond_core::access::{AccessOperation, Role};
 use millpond_core::cluster::ClusterState;
 use millpond_core::id::ClusterVersion;
 use serde::Serialize;
 
 use crate::context::{MetadataUnreachable, NodeContext};
+use crate::http::auth::caller_identity;
+use crate::http::common::params::RequestParams;
 use crate::http::common::response::json;
 use crate::http::error::RequestError;
 use crate::metadata::catalogue::CatalogueError;
@@ -50,6 +54,15 @@ pub(crate) async fn upgraded_cluster(
         return Err(RequestError::new(StatusCode::CONFLICT, why));
     }
     Ok(cluster)
+}
+
+/// Returns true if an admin of the cluster restores an object from a backup, which no quota may keep from being restored whole.
+pub(crate) fn is_restore(request: &Request) -> Result<bool, RequestError> {
+    let is_restore = RequestParams::from_query(request.uri().query())?.flag("restore")?;
+    if is_restore {
+        caller_identity(request)?.authorize(AccessOperation::ClusterWide(Role::Admin))?;
+    }
+    Ok(is_restore)
 }
 
 /// Waits until every node has applied all changes so far. Returns the nodes that have not in time.

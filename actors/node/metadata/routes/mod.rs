@@ -2,4 +2,5 @@
 
 pub(crate) mod catalogue;
 pub mod cluster;
+pub mod listing;
 pub mod nodes;

@@ -7,6 +7,7 @@ use axum::body::HttpBody as _;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use millpond_core::access::StreamScope;
 use millpond_core::access::{AccessError, Principal};
 use millpond_core::id::{ClusterVersion, ShardId};
 use millpond_core::query::QueryError;
@@ -14,7 +15,6 @@ use millpond_core::query::plan::{Query, SortDirection};
 use millpond_core::query::responses::LabelEncoding;
 use millpond_core::query::tenant_label::TENANT_LABEL;
 use millpond_core::query::time::{parse_duration, parse_time};
-use millpond_core::rules::records::hidden_from;
 use millpond_core::time::nanos;
 use tokio::time::Instant;
 
@@ -139,7 +139,7 @@ pub(super) fn scope(admission: &QueryAdmission, request: &Request) -> Result<Que
     let principal = caller_identity(request)?;
     let tenant = principal.query_tenants(tenant_header(request.headers())?)?;
     let (restrictions, cluster_version) =
-        (hidden_from(&principal.grant.matchers), admission.context().state.cluster().version());
+        (StreamScope(&principal.grant.matchers).hidden(), admission.context().state.cluster().version());
     let scope = QueryScope {
         principal: Arc::clone(&principal.name),
         tenant: tenant.map(Into::into),

@@ -10,6 +10,7 @@ pub mod store;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use millpond_core::id::{BootId, NodeId};
@@ -46,11 +47,33 @@ pub enum ThreadPoolKind {
     Files,
 }
 
+/// The thread of a tenant's job. The defaults are for a thread whose time is not measured.
+pub trait WorkerThread {
+    /// Returns the CPU time of the thread, from an arbitrary start.
+    fn cpu_time(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Lowers the priority of the rest of the job, which has turned out to be slow.
+    fn give_way(&self) {}
+}
+
+#[derive(Debug)]
+pub struct UnmeasuredThread;
+
+impl WorkerThread for UnmeasuredThread {}
+
+pub type TenantJob = Box<dyn FnOnce(&dyn WorkerThread) + Send>;
+
 /// Runs blocking work off the async threads. Each job sends its own result as a message.
 pub trait BlockingExecutor: Send + Sync + fmt::Debug {
     /// Submits the work and returns immediately.
     fn run(&self, pool: ThreadPoolKind, work: Box<dyn FnOnce() + Send>);
-    /// Returns the number of jobs that the `Work` pool runs concurrently, at least one.
+    /// Submits a tenant's work to the `Work` pool, where it does not queue behind all the work of another tenant.
+    fn run_for(&self, _tenant: &str, work: TenantJob) {
+        self.run(ThreadPoolKind::Work, Box::new(move || work(&UnmeasuredThread)));
+    }
+    /// Returns the number of one tenant's jobs that the `Work` pool runs concurrently, at least one.
     fn workers(&self) -> usize;
     /// Reports that sealing has fallen behind ingest, so that `Seal` and `Compaction` jobs stop giving way to other work for a while. Does
     /// nothing in an executor that treats all jobs alike.
@@ -123,6 +146,17 @@ impl Env {
         let (done, outcome) = tokio::sync::oneshot::channel();
         // The caller may have stopped waiting.
         self.blocking.run(pool, Box::new(move || drop(done.send(work()))));
+        outcome.await.ok()
+    }
+
+    /// Like [`Self::compute`] for a tenant. The work does not start if its caller has stopped waiting.
+    pub async fn compute_for<T: Send + 'static>(
+        &self,
+        tenant: &str,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let (done, outcome) = tokio::sync::oneshot::channel();
+        self.blocking.run_for(tenant, Box::new(move |_| drop((!done.is_closed()).then(|| done.send(work())))));
         outcome.await.ok()
     }
 }

@@ -15,12 +15,11 @@ pub struct ReceiverRequest {
     pub body: Vec<u8>,
 }
 
+/// The body is never read, because a receiver may repeat records in it.
 #[derive(Clone, Debug, Default)]
 pub struct ReceiverResponse {
     pub status: u16,
     pub retry_after: Option<Duration>,
-    /// The start of the body.
-    pub text: String,
 }
 
 /// A request without a response. The receiver may still have acted on it.

@@ -10,14 +10,11 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use millpond_core::config::{ReceiverSettings, ReceiverUrl};
 use millpond_core::rules::message::ReceiverKind;
-use millpond_core::rules::shortened;
 use reqwest::{Certificate, Client, RequestBuilder, Url, header, redirect};
 
 use crate::runtime::env::receivers::{ReceiverClient, ReceiverError, ReceiverRequest, ReceiverResponse};
 
 const ALERTMANAGER_PATH: &str = "/api/v2/alerts";
-/// How much of a response is logged.
-const RESPONSE_TEXT_BYTES: usize = 200;
 
 /// The certificate authorities to trust, in PEM, or `None` for the system's.
 type Authorities = Option<String>;
@@ -118,17 +115,14 @@ impl ReceiverClient for HttpReceivers {
             if let Some(key) = key {
                 request = request.header("idempotency-key", key);
             }
-            let mut response =
+            let response =
                 request.header(header::CONTENT_TYPE, "application/json").body(body).send().await.map_err(|error| {
                     let summary = if error.is_connect() { "cannot connect to it" } else { "the request failed" };
                     ReceiverError { summary, detail: describe(error) }
                 })?;
             let seconds =
                 response.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse().ok());
-            let (status, retry_after) = (response.status(), seconds.map(Duration::from_secs));
-            let start = if status.is_success() { None } else { response.chunk().await.ok().flatten() };
-            let text = shortened(String::from_utf8_lossy(&start.unwrap_or_default()).trim(), RESPONSE_TEXT_BYTES);
-            Ok(ReceiverResponse { status: status.as_u16(), retry_after, text })
+            Ok(ReceiverResponse { status: response.status().as_u16(), retry_after: seconds.map(Duration::from_secs) })
         };
         exchange.boxed()
     }

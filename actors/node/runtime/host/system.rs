@@ -1,14 +1,17 @@
 //! The production implementations of `Env`: system clock, randomness, threads, signals and process exit.
 
+use std::cell::Cell;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::{Arc, mpsc};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use millpond_core::id::NodeId;
 use millpond_core::limits;
 use millpond_core::time::nanos;
+use rustix::thread::{Pid, gettid};
+use rustix::time::{ClockId, clock_gettime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
@@ -17,8 +20,10 @@ use tokio::time::Instant;
 use super::background::BackgroundScheduler;
 use crate::runtime::clock::Clock;
 use crate::runtime::env::{
-    BlockingExecutor, ExitReason, PeerFrame, PeerLink, ProcessHalter, RandomSource, ThreadPoolKind,
+    BlockingExecutor, ExitReason, PeerFrame, PeerLink, ProcessHalter, RandomSource, TenantJob, ThreadPoolKind,
+    WorkerThread,
 };
+use crate::runtime::tenant_slots::TenantSlots;
 
 /// Returns the host's time in nanoseconds since the Unix epoch.
 pub fn now() -> i64 {
@@ -51,6 +56,7 @@ pub struct SystemThreads {
     wal: mpsc::Sender<Box<dyn FnOnce() + Send>>,
     count: usize,
     pools: WorkerPoolSemaphores,
+    tenants: TenantSlots,
     background: Arc<BackgroundScheduler>,
     runtime: tokio::runtime::Handle,
 }
@@ -69,7 +75,7 @@ struct WorkerPoolSemaphores {
 #[expect(clippy::disallowed_methods, reason = "each job reports its own panic")]
 impl SystemThreads {
     /// Starts the WAL thread and creates the worker pools. Each pool runs one job per CPU core at a time, except compaction, which runs
-    /// one.
+    /// one. The `Work` pool runs that many for each of two tenants, so that one tenant cannot make another wait.
     pub fn start() -> std::io::Result<Self> {
         let (wal, jobs) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
         std::thread::Builder::new().name("log".to_owned()).spawn(move || {
@@ -79,9 +85,22 @@ impl SystemThreads {
         let count = std::thread::available_parallelism().map_or(2, usize::from);
         let pool = || Arc::new(Semaphore::new(count));
         let compaction = Arc::new(Semaphore::new(1));
-        let pools = WorkerPoolSemaphores { work: pool(), seal: pool(), compaction, snapshot: pool(), files: pool() };
+        let pools = WorkerPoolSemaphores {
+            work: Arc::new(Semaphore::new(2 * count)),
+            seal: pool(),
+            compaction,
+            snapshot: pool(),
+            files: pool(),
+        };
         let background = Arc::new(BackgroundScheduler::start()?);
-        Ok(Self { wal, count, pools, background, runtime: tokio::runtime::Handle::current() })
+        Ok(Self {
+            wal,
+            count,
+            pools,
+            tenants: TenantSlots::new(count),
+            background,
+            runtime: tokio::runtime::Handle::current(),
+        })
     }
 
     fn run_in(&self, pool: &Arc<Semaphore>, work: Box<dyn FnOnce() + Send>) {
@@ -102,24 +121,43 @@ impl SystemThreads {
         let deadline = Instant::now() + limits::SEALING_LOW_PRIORITY_MAX;
         self.runtime.spawn(async move {
             let _permit = pool.acquire_owned().await.expect("the semaphore is never closed");
-            let (started, thread) = oneshot::channel();
-            let done = tokio::task::spawn_blocking(move || {
-                // The receiver is gone only if the runtime is shutting down.
-                let _ = started.send(rustix::thread::gettid());
+            let job = move |thread: &dyn WorkerThread| {
+                thread.give_way();
                 work();
-            });
-            let restrict = async {
-                if let Ok(thread) = thread.await {
-                    background.restrict(thread, deadline).await;
-                }
-                std::future::pending::<()>().await;
             };
-            tokio::select! {
-                biased;
-                () = log_if_panicked(done) => {}
-                () = restrict => {}
-            }
+            run_job(&background, Box::new(job), || deadline).await;
         });
+    }
+}
+
+/// Sends the thread's id when its job gives way.
+struct SystemThread(Cell<Option<oneshot::Sender<Pid>>>);
+
+impl WorkerThread for SystemThread {
+    fn cpu_time(&self) -> Duration {
+        clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+    }
+
+    fn give_way(&self) {
+        // The receiver is gone only if the runtime is shutting down.
+        let _ = self.0.take().map(|sender| sender.send(gettid()));
+    }
+}
+
+/// Runs a job on a blocking thread. Once it gives way, it has the lowest priority until `deadline`.
+async fn run_job(background: &BackgroundScheduler, work: TenantJob, deadline: impl FnOnce() -> Instant) {
+    let (gives_way, thread) = oneshot::channel();
+    let done = tokio::task::spawn_blocking(move || work(&SystemThread(Cell::new(Some(gives_way)))));
+    let restrict = async {
+        if let Ok(thread) = thread.await {
+            background.restrict(thread, deadline()).await;
+        }
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        biased;
+        () = log_if_panicked(done) => {}
+        () = restrict => {}
     }
 }
 
@@ -149,6 +187,16 @@ impl BlockingExecutor for SystemThreads {
 
     fn expedite_sealing(&self) {
         self.background.expedite();
+    }
+
+    fn run_for(&self, tenant: &str, work: TenantJob) {
+        let (tenant, tenants) = (tenant.to_owned(), self.tenants.clone());
+        let (pool, background) = (Arc::clone(&self.pools.work), Arc::clone(&self.background));
+        self.runtime.spawn(async move {
+            let _own = tenants.acquire(&tenant).await;
+            let _permit = pool.acquire().await.expect("the semaphore is never closed");
+            run_job(&background, work, || Instant::now() + limits::SEALING_LOW_PRIORITY_MAX).await;
+        });
     }
 
     fn run(&self, kind: ThreadPoolKind, work: Box<dyn FnOnce() + Send>) {

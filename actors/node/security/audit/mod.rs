@@ -2,7 +2,7 @@
 //! stored like any others and can be queried with LogQL.
 //!
 //! Parent: `node`. Listeners report their responses to this actor. It sends the records to an ingester in one batch per second and retries
-//! until they are stored. Identical refusals are merged into one record. A restart loses the events of the last second.
+//! until they are stored. Identical refusals are merged into one record. A restart loses the events of the last second, and counts them.
 
 pub mod service;
 
@@ -66,11 +66,25 @@ pub struct AuditEvent {
 #[derive(Debug)]
 pub enum AuditMessage {
     /// An event to record, and its timestamp in nanoseconds since the Unix epoch.
-    Event(i64, AuditEvent),
+    Event(i64, AuditEvent, QueuePlace),
     /// Sends the pending audit events to an ingester.
     Tick,
     /// Reports that the submission of a batch of audit records has finished. `false` means that it must be retried.
     Sent(bool),
+}
+
+/// An event's place in the mailbox. It counts the event as dropped unless the actor has received it.
+#[derive(Debug)]
+pub struct QueuePlace {
+    waiting: Arc<AtomicUsize>,
+    dropped: Option<Counter>,
+}
+
+impl Drop for QueuePlace {
+    fn drop(&mut self) {
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        self.dropped.as_ref().map(Counter::inc);
+    }
 }
 
 /// A handle to the audit actor. Cheap to clone.
@@ -111,11 +125,11 @@ impl AuditHandle {
     fn record(&self, outcome: AuditEvent) {
         // A record that a wrong clock has dated would be rejected.
         let now = self.node_state.time().agreed(self.env.clock.now());
-        if self.waiting.fetch_add(1, Ordering::Relaxed) >= limits::AUDIT_WAITING_MAX {
-            self.waiting.fetch_sub(1, Ordering::Relaxed);
-            self.dropped.inc();
-        } else if self.writer.cast(AuditMessage::Event(now, outcome)).is_err() {
-            self.dropped.inc();
+        let is_full = self.waiting.fetch_add(1, Ordering::Relaxed) >= limits::AUDIT_WAITING_MAX;
+        let place = QueuePlace { waiting: Arc::clone(&self.waiting), dropped: Some(self.dropped.clone()) };
+        // Dropping the place counts the event.
+        if !is_full {
+            drop(self.writer.cast(AuditMessage::Event(now, outcome, place)));
         }
     }
 }
@@ -156,8 +170,8 @@ pub struct AuditWriter {
     arguments: AuditWriterArguments,
     /// Unsent events, each with the timestamp of its first occurrence and a count.
     pending: BTreeMap<AuditEvent, (i64, u64)>,
-    /// The batch of audit records being sent, with its idempotency key.
-    sending: Option<(String, Bytes)>,
+    /// The batch of audit records being sent, with its idempotency key and its number of events.
+    sending: Option<(String, Bytes, u64)>,
     in_flight: bool,
     number: u64,
 }
@@ -167,15 +181,14 @@ impl Actor for AuditWriter {
     type Arguments = AuditWriterArguments;
 
     async fn pre_start(myself: &SelfRef<AuditMessage>, arguments: AuditWriterArguments) -> Result<Self, ActorError> {
-        arguments.audit.waiting.store(0, Ordering::Relaxed);
         drop(myself.cast_every(limits::AUDIT_EVERY, || AuditMessage::Tick));
         Ok(Self { arguments, pending: BTreeMap::new(), sending: None, in_flight: false, number: 0 })
     }
 
     async fn handle(&mut self, myself: &SelfRef<AuditMessage>, message: AuditMessage) -> Result<(), ActorError> {
         match message {
-            AuditMessage::Event(at, outcome) => {
-                self.arguments.audit.waiting.fetch_sub(1, Ordering::Relaxed);
+            AuditMessage::Event(at, outcome, mut place) => {
+                place.dropped = None;
                 // Identical events are counted instead of being recorded separately.
                 let first = self.pending.entry(outcome).or_insert((at, 0));
                 first.1 += 1;
@@ -199,25 +212,31 @@ impl Actor for AuditWriter {
 
 impl Drop for AuditWriter {
     fn drop(&mut self) {
-        self.arguments.audit.dropped.inc_by(self.pending.values().map(|(_, times)| times).sum());
+        let unconfirmed = self.sending.as_ref().map_or(0, |(.., events)| *events);
+        self.arguments.audit.dropped.inc_by(unconfirmed + self.pending_events());
     }
 }
 
 impl AuditWriter {
+    fn pending_events(&self) -> u64 {
+        self.pending.values().map(|(_, times)| times).sum()
+    }
+
     fn send(&mut self, myself: &SelfRef<AuditMessage>) {
         if self.in_flight {
             return;
         }
         if self.sending.is_none() && !self.pending.is_empty() {
+            let events = self.pending_events();
             let lines = std::mem::take(&mut self.pending).into_iter();
             let body: String = lines.map(|(outcome, first)| self.line(&outcome, first)).collect();
             self.number += 1;
             let AuditWriterArguments { node, audit, .. } = &self.arguments;
             let key = format!("audit-{node}-{}-{}-{}", audit.env.boot, myself.incarnation(), self.number);
-            self.sending = Some((key, body.into()));
+            self.sending = Some((key, body.into(), events));
         }
-        let Some((key, body)) = self.sending.clone() else { return };
-        let Ok(charge) = self.arguments.admission.admit(body.len()) else { return };
+        let Some((key, body, events)) = self.sending.clone() else { return };
+        let Ok(charge) = self.arguments.admission.admit(Some(AUDIT_TENANT), body.len()) else { return };
         self.in_flight = true;
         let (admission, dropped) = (self.arguments.admission.clone(), self.arguments.audit.dropped.clone());
         let records = body.iter().filter(|byte| **byte == b'\n').count();
@@ -240,7 +259,7 @@ impl AuditWriter {
             );
             if !again {
                 let stored = if matches!(result.status, IngestStatus::Stored) { result.accepted } else { 0 };
-                dropped.inc_by(records.saturating_sub(stored) as u64);
+                dropped.inc_by(if stored == 0 { events } else { records.saturating_sub(stored) as u64 });
             }
             AuditMessage::Sent(!again)
         });

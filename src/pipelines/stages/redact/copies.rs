@@ -13,6 +13,7 @@ use super::{
     NOTHING_KNOWN, RedactStage, SEARCHED_SECRET_BYTES_MIN, is_keyword, is_stated, is_unique, is_word, occurrences,
     repetitions, with_values,
 };
+use crate::Pace;
 use crate::record::PipelineRecord;
 use crate::stages::Stage as _;
 
@@ -28,13 +29,18 @@ fn find(secrets: &BTreeSet<&[u8]>, text: &[u8]) -> Vec<Range<usize>> {
 
 impl RedactStage {
     /// Runs after the detectors, with the line that they have replaced, if any.
-    pub(super) fn redact_copies(&self, replaced_line: Option<SharedText>, record: &mut PipelineRecord) {
+    pub(super) fn redact_copies(
+        &self,
+        replaced_line: Option<SharedText>,
+        record: &mut PipelineRecord,
+        pace: &Pace<'_>,
+    ) {
         let PipelineRecord { labels, record, first_labels, earlier, copied, is_redacted, .. } = record;
         // The detectors have changed the copies of these values in the same way.
         // Only this stage also looks for the old values. Keeping both would double the list in every stage.
         let mut replaced = Vec::new();
         for (name, value) in copied.iter_mut() {
-            if let Some(new) = self.redact_value(b"", value.as_bytes(), &NOTHING_KNOWN) {
+            if let Some(new) = self.redact_value(b"", value.as_bytes(), &NOTHING_KNOWN, pace) {
                 replaced.push((name.clone(), std::mem::replace(value, new.into())));
             }
         }
@@ -57,7 +63,7 @@ impl RedactStage {
                 secrets.extend(self.named_values(text).filter(|value| is_distinct(value)));
                 credentials.extend(self.credentials_in(text));
                 let mut spans = Vec::new();
-                self.patterns.iter().for_each(|pattern| pattern.find(text, &mut spans));
+                self.patterns.iter().for_each(|pattern| pattern.find(text, &mut spans, pace));
                 secrets.extend(spans.into_iter().map(|span| &text[span]));
             }
         }

@@ -109,8 +109,11 @@ impl SecretKeys {
         // Every release must accept the same keys, so only their plain form has a size limit. The other is larger by a constant factor.
         let plain = line_regex(&pattern(regex_syntax::escape)).map_err(reason)?;
         let unlimited = Regex::config().dfa(false).nfa_size_limit(None);
-        let escaped =
-            || Regex::builder().configure(unlimited).build(&pattern(spellings)).map_err(|why| why.to_string());
+        let escaped = || {
+            let regex =
+                Regex::builder().configure(unlimited).build(&pattern(spellings)).map_err(|why| why.to_string())?;
+            millpond_query::budget::spend_on(regex).map_err(|why| why.to_string())
+        };
         let label_names = keys
             .iter()
             .filter(|key| !key.is_ascii() && key.bytes().any(|byte| byte.is_ascii_alphabetic()))

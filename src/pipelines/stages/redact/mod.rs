@@ -28,6 +28,7 @@ use self::keys::SecretKeys;
 use self::patterns::{SecretPattern, is_key_material};
 use self::values::DOUBLED_QUOTE;
 use super::{Stage, StageContext, Verdict};
+use crate::Pace;
 use crate::record::{PipelineRecord, is_named};
 
 /// Shorter secrets are replaced in fields only as a whole value, because they would match by chance.
@@ -96,8 +97,8 @@ impl Stage for RedactStage {
     }
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
-        let (line, mut spans) = (&record.record.line, Vec::new());
-        self.find_patterns(line.as_bytes(), &mut spans);
+        let (line, mut spans, pace) = (&record.record.line, Vec::new(), context.pace);
+        self.find_patterns(line.as_bytes(), &mut spans, pace);
         // A pattern may recognize a secret by the text around it, which a field that was extracted from the line lacks.
         let of_line: BTreeSet<&[u8]> =
             spans.iter().map(|span| &line.as_bytes()[span.clone()]).filter(|secret| !is_keyword(secret)).collect();
@@ -126,7 +127,7 @@ impl Stage for RedactStage {
             let is_public = known.contains(value.as_bytes())
                 && is_stated(redacted_line.as_deref().unwrap_or(line.as_str()), name.as_str(), value.as_str());
             let known = if is_public { &NOTHING_KNOWN } else { &known };
-            if let Some(redacted) = self.redact_value(name.as_bytes(), value.as_bytes(), known).or_else(as_copy) {
+            if let Some(redacted) = self.redact_value(name.as_bytes(), value.as_bytes(), known, pace).or_else(as_copy) {
                 (*value, record.is_redacted) = (redacted.into(), true);
             }
             let mut spans = Vec::new();
@@ -138,7 +139,7 @@ impl Stage for RedactStage {
                 (record.is_redacted, record.has_new_names) = (true, true);
             }
         }
-        let redact = || self.redact_labels(&record.labels, record.sent_labels(), &of_line);
+        let redact = || self.redact_labels(&record.labels, record.sent_labels(), &of_line, pace);
         if let Some(labels) =
             if of_line.is_empty() { context.relabelled.get(&record.labels, redact).clone() } else { redact() }
         {
@@ -146,7 +147,7 @@ impl Stage for RedactStage {
         }
         record.is_redacted |= redacted_line.is_some();
         let replaced_line = redacted_line.map(|line| std::mem::replace(&mut record.record.line, line.into()));
-        self.redact_copies(replaced_line, record);
+        self.redact_copies(replaced_line, record, pace);
         Verdict::Keep
     }
 
@@ -240,8 +241,8 @@ fn truncated(mut text: String, bytes_max: usize) -> String {
 }
 
 impl RedactStage {
-    fn find_patterns(&self, text: &[u8], spans: &mut Vec<Range<usize>>) {
-        self.patterns.iter().for_each(|pattern| pattern.find(text, spans));
+    fn find_patterns(&self, text: &[u8], spans: &mut Vec<Range<usize>>, pace: &Pace<'_>) {
+        self.patterns.iter().for_each(|pattern| pattern.find(text, spans, pace));
         self.keys.iter().for_each(|keys| keys.find(text, spans));
     }
 
@@ -326,7 +327,7 @@ impl RedactStage {
         spans.into_iter().flat_map(|span| self.credentials(&text[..span.start], &text[span]))
     }
 
-    fn redact_value(&self, name: &[u8], value: &[u8], known: &BTreeSet<&[u8]>) -> Option<String> {
+    fn redact_value(&self, name: &[u8], value: &[u8], known: &BTreeSet<&[u8]>, pace: &Pace<'_>) -> Option<String> {
         if self.is_exempt(name) {
             return None;
         }
@@ -339,7 +340,7 @@ impl RedactStage {
             return Some(self.with.as_str().to_owned());
         }
         let mut spans = Vec::new();
-        self.find_patterns(value, &mut spans);
+        self.find_patterns(value, &mut spans, pace);
         if !(self.cards
             && value.len() >= *card::DIGITS.start()
             && value.iter().all(u8::is_ascii_digit)
@@ -354,7 +355,13 @@ impl RedactStage {
         (!spans.is_empty()).then(|| self.replace(&String::from_utf8_lossy(value), spans))
     }
 
-    fn redact_labels(&self, labels: &Labels, sent: &Labels, known: &BTreeSet<&[u8]>) -> Option<Labels> {
+    fn redact_labels(
+        &self,
+        labels: &Labels,
+        sent: &Labels,
+        known: &BTreeSet<&[u8]>,
+        pace: &Pace<'_>,
+    ) -> Option<Labels> {
         let long = known.iter().copied().filter(|secret| secret.len() >= LONG_SECRET_BYTES_MIN).collect();
         let known_in = |name, value| match Some(value) {
             value if labels.get(SERVICE_LABEL) == value => &NOTHING_KNOWN,
@@ -363,7 +370,7 @@ impl RedactStage {
         };
         let redacted = labels
             .iter()
-            .map(|(name, value)| self.redact_value(name.as_bytes(), value.as_bytes(), known_in(name, value)));
+            .map(|(name, value)| self.redact_value(name.as_bytes(), value.as_bytes(), known_in(name, value), pace));
         with_values(labels, redacted.collect())
     }
 

@@ -6,6 +6,7 @@ use millpond_query::filters::line_regex;
 use regex_automata::PatternID;
 use regex_automata::meta::Regex;
 
+use crate::Pace;
 use crate::stages::query::reason;
 
 /// Tokens with a fixed prefix, then credentials that the text before them gives away. Each starts with a literal, so it is found quickly.
@@ -61,11 +62,16 @@ impl SecretPattern {
         TOKENS.map(Self::new)
     }
 
-    pub(super) fn find(&self, text: &[u8], spans: &mut Vec<Range<usize>>) {
+    pub(super) fn find(&self, text: &[u8], spans: &mut Vec<Range<usize>>, pace: &Pace<'_>) {
+        let may_search = || pace.step(text.len());
+        if !may_search() {
+            return;
+        }
         if self.groups.is_empty() {
-            spans.extend(self.regex.find_iter(text).map(|found| found.range()).filter(|span| !span.is_empty()));
+            let found = self.regex.find_iter(text).take_while(|_| may_search());
+            spans.extend(found.map(|found| found.range()).filter(|span| !span.is_empty()));
         } else if self.regex.is_match(text) {
-            for captures in self.regex.captures_iter(text) {
+            for captures in self.regex.captures_iter(text).take_while(|_| may_search()) {
                 let secrets = self.groups.iter().filter_map(|group| captures.get_group(*group));
                 spans.extend(secrets.map(|span| span.range()).filter(|span| !span.is_empty()));
             }

@@ -25,7 +25,7 @@ pub(super) async fn restore(target: &RestoreTarget, saved: &BTreeMap<String, BTr
                 kept.push(full_name);
                 continue;
             }
-            let path = format!("{FEEDS_PATH}/{}", percent_encode(name));
+            let path = format!("{FEEDS_PATH}/{}?restore=true", percent_encode(name));
             let body = serde_json::to_vec(&FeedRequest { query: query.clone(), replace: false })?;
             let change = target.request_json::<FeedChange>(Method::PUT, &path, &headers, body.into()).await;
             let change = change.with_context(|| format!("cannot restore the feed {}", names([&full_name])))?;

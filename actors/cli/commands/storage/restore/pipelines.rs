@@ -16,14 +16,14 @@ use crate::output::confirmation::StoredChange as _;
 pub(super) async fn restore(target: &RestoreTarget, saved: &BTreeMap<String, String>) -> Result<()> {
     let present = target.request_json::<PipelineList>(Method::GET, PIPELINES_PATH, &[], Bytes::new()).await;
     let present = present.context("the backup has pipelines, so the cluster must be fully upgraded")?.pipelines;
-    let (mut restored, mut kept) = (Vec::new(), Vec::new());
+    let (path, mut restored, mut kept) = (format!("{PIPELINE_PATH}?restore=true"), Vec::new(), Vec::new());
     for (tenant, source) in saved {
         if present.iter().any(|own| own.tenant == *tenant && own.source != *source) {
             kept.push(tenant);
             continue;
         }
         let headers = [("x-scope-orgid", tenant.as_str())];
-        let change = target.request_json::<PipelineChange>(Method::PUT, PIPELINE_PATH, &headers, source.clone().into());
+        let change = target.request_json::<PipelineChange>(Method::PUT, &path, &headers, source.clone().into());
         let change =
             change.await.with_context(|| format!("cannot restore the pipeline of tenant {}", names([tenant])))?;
         if let Some(unconfirmed) = change.describe_unconfirmed() {

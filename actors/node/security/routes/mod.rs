@@ -2,6 +2,8 @@
 //!
 //! A token's secret appears only in the response that creates it. The cluster stores its hash.
 
+mod quota;
+
 use std::collections::BTreeMap;
 
 use axum::extract::Request;
@@ -10,7 +12,7 @@ use axum::http::header::DATE;
 use axum::response::Response;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimePrinter;
-use millpond_api::access::{CreateTokenRequest, SetTenantLimitsRequest, TokenReport};
+use millpond_api::access::{CreateTokenRequest, QUOTA_PATH, SetTenantLimitsRequest, TokenReport};
 use millpond_core::access::{AccessError, AccessGrant, AccessOperation, Principal, Role, TenantLimits, Token};
 use millpond_core::cluster::ClusterCommand;
 use millpond_core::limits;
@@ -29,9 +31,11 @@ use crate::http::error::RequestError;
 use crate::http::route_table::{RequiredAccess, RouteTrafficKind, Routes, path_param};
 use crate::metadata::routes::catalogue::formed_cluster;
 use crate::metadata::routes::cluster::forward_command;
+use crate::metadata::routes::listing::{ListingOwner, json_listing};
 use crate::runtime::timestamp;
 
 pub fn routes(context: NodeContext) -> Routes {
+    quota::register_metrics(&context);
     // The web page signs in with this route.
     let identity = Routes::builder(RouteTrafficKind::Admin, context.clone())
         .get("/api/v1/whoami", RequiredAccess::Authenticated, whoami)
@@ -41,6 +45,7 @@ pub fn routes(context: NodeContext) -> Routes {
         .post("/api/v1/tokens", RequiredAccess::AnyAdmin, create)
         .post("/api/v1/tokens/{name}/revoke", RequiredAccess::AnyAdmin, revoke)
         .get("/api/v1/tenants", RequiredAccess::OPERATE, tenants)
+        .get(QUOTA_PATH, RequiredAccess::OPERATE, quota::show)
         .post("/api/v1/tenants", RequiredAccess::AnyAdmin, set_tenant_limits)
         .build()
         .merge(identity.allowing_stale())
@@ -62,18 +67,24 @@ fn token_report(Token { name, grant, created, expires }: &Token) -> TokenReport 
     TokenReport { created, expires, ..grant_report(name, grant) }
 }
 
-fn new_token(request: CreateTokenRequest, now: i64) -> Result<Token, RequestError> {
-    let matchers = request.select.as_deref().map_or_else(|| Ok(Vec::new()), parse_selector)?;
+/// Parses the selector of a token or a rule group.
+pub(crate) fn parse_select(text: &str) -> Result<Vec<Matcher>, RequestError> {
+    let matchers = parse_selector(text)?;
     CompiledStreamSelector::new(&matchers)?;
+    if matchers.iter().any(|matcher| matcher.name == TENANT_LABEL) {
+        return Err(RequestError::bad_request(
+            "`select` matches only stored labels, not `__tenant_id__`: set the token's tenants instead",
+        ));
+    }
+    Ok(matchers)
+}
+
+fn new_token(request: CreateTokenRequest, now: i64) -> Result<Token, RequestError> {
+    let matchers = request.select.as_deref().map_or_else(|| Ok(Vec::new()), parse_select)?;
     let is_selective = [Role::Read, Role::Delete, Role::Rules].iter().any(|role| request.roles.contains(role));
     if request.select.is_some() && (matchers.is_empty() || !is_selective || request.roles.contains(&Role::Admin)) {
         return Err(RequestError::bad_request(
             "`select` needs a non-empty selector and the read, rules or delete role, and cannot be combined with the admin role",
-        ));
-    }
-    if matchers.iter().any(|matcher| matcher.name == TENANT_LABEL) {
-        return Err(RequestError::bad_request(
-            "`select` matches only stored labels, not `__tenant_id__`: set the token's tenants instead",
         ));
     }
     let lifetime =
@@ -101,16 +112,22 @@ async fn propose_as(
     }
     let cluster = context.state.cluster().current();
     principal.authorize(cluster.operation(&command))?;
-    forward_command(context, command, &[]).await
+    let tenants =
+        if let ClusterCommand::CreateToken { token, .. } = &command { token.grant.tenants.clone() } else { [].into() };
+    forward_command(context, if tenants.is_empty() { command } else { cluster.within_quota(tenants, command) }, &[])
+        .await
 }
 
 async fn tokens(context: NodeContext, request: Request) -> Result<Response, RequestError> {
-    let principal = caller_identity(&request)?;
+    let (principal, owner) = (caller_identity(&request)?, ListingOwner::of(&request)?);
     let cluster = formed_cluster(&context)?;
-    let is_shown = |token: &&Token| principal.authorize(AccessOperation::ManageToken(Some(token))).is_ok();
-    let mut tokens: Vec<TokenReport> = cluster.access().tokens().filter(is_shown).map(token_report).collect();
-    tokens.sort_by(|one, other| one.name.cmp(&other.name));
-    Ok(json(StatusCode::OK, &tokens))
+    let build = move || {
+        let is_shown = |token: &&Token| principal.authorize(AccessOperation::ManageToken(Some(token))).is_ok();
+        let mut tokens: Vec<TokenReport> = cluster.access().tokens().filter(is_shown).map(token_report).collect();
+        tokens.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(tokens)
+    };
+    json_listing(&context, owner, build).await
 }
 
 async fn create(context: NodeContext, request: Request) -> Result<Response, RequestError> {

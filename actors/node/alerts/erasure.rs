@@ -1,0 +1,33 @@
+//! Erases what a delete request covers from the alerts and waiting notifications of its tenant.
+
+use std::sync::Arc;
+
+use millpond_core::cluster::UndecodableObject;
+use millpond_core::query::deletion::Deletion;
+use millpond_core::rules::state::RuleState;
+use millpond_core::rules::stored::tenant_prefix;
+
+use crate::context::NodeContext;
+use crate::metadata::catalogue::change_catalogue;
+
+/// Succeeds once no state has anything that the request covers. It fails if the evaluator has changed one meanwhile.
+pub async fn erase(context: &NodeContext, tenant: &str, deletion: Arc<Deletion>, now: i64) -> Result<(), String> {
+    let (cluster, prefix) = (context.state.cluster().current(), tenant_prefix(tenant));
+    if cluster.catalogue().list::<RuleState>(&prefix).next().is_none() {
+        return Ok(());
+    }
+    let find = move || {
+        let (catalogue, deletions, mut changes) = (cluster.catalogue(), [deletion], Vec::new());
+        for (id, ..) in catalogue.list::<RuleState>(&prefix) {
+            let mut stored = catalogue.get::<RuleState>(id)?.expect("the catalogue has listed it");
+            changes.extend(stored.value.erase(&deletions, now).then(|| stored.replace(&stored.value)));
+        }
+        Ok::<_, UndecodableObject>(changes)
+    };
+    let changes = context.env.compute_for(tenant, find).await.ok_or("erasing alerts panicked")?;
+    let mut outcome = Ok(());
+    for change in changes.map_err(|error| error.to_string())? {
+        outcome = change_catalogue(context, change).await.and(outcome);
+    }
+    outcome.map_err(|error| format!("cannot erase the records from alerts: {error}"))
+}
