@@ -33,6 +33,17 @@ test("the view shows new leaders after a node is killed, and all replicas after 
   await expect(page.getByRole("gridcell", { name: /^follower/ })).toHaveCount(14);
 });
 
+test("the view shows how much of its quota a tenant uses", async ({ page, nodes }) => {
+  await nodes.form({ nodes: 1 });
+  const feed = { method: "PUT", body: JSON.stringify({ query: '{app="a"}' }) };
+  const headers = { "content-type": "application/json", "x-scope-orgid": "acme" };
+  expect((await fetch(`${nodes.url()}/api/v1/feeds/errors`, { ...feed, headers })).ok).toBe(true);
+  await page.goto(`${nodes.url()}/?view=cluster&tenant=acme`);
+  await page.getByText("Quota of a tenant").click();
+  await expect(page.getByRole("row", { name: /^feed/ })).toContainText("1 of 256");
+  await expectAccessible(page);
+});
+
 test("a node that lost its data directory can be replaced from the page", async ({ page, nodes }) => {
   await nodes.form();
   await page.goto(`${nodes.url()}/?view=cluster`);

@@ -47,7 +47,8 @@ const NoRules = ({ tenant }: { tenant?: string }) => (
 export function Alerts() {
   const { tenant, filter, only } = address.value;
   const [changes, setChanges] = useState(0);
-  const { value: groups, errorText } = usePoll(fetchGroups, PAUSE_MS, [tenant], changes);
+  const { value, errorText } = usePoll(fetchGroups, PAUSE_MS, [tenant], changes);
+  const groups = value?.data.groups;
   const rules = groups?.flatMap(({ rules }) => rules) ?? [];
   const active = activeAlerts(groups ?? []);
   const firing = active.filter(({ alert }) => alert.state === "firing").length;
@@ -74,6 +75,7 @@ export function Alerts() {
         <TenantFilter />
       </div>
       <ErrorMessage why={errorText && (groups ? `The alerts below may be out of date. ${errorText}` : errorText)} />
+      <ErrorMessage why={value?.warnings?.join(". ")} />
       {!groups && !errorText && <p class="empty">Loading…</p>}
       {groups && (
         <div class="alerts">

@@ -79,8 +79,9 @@ function rulerPath(...names: string[]): string {
   return `loki/api/v1/rules/${names.map(encodeURIComponent).join("/")}`;
 }
 
-export const fetchGroups = async (signal: AbortSignal): Promise<Group[]> =>
-  (await request<{ data: { groups: Group[] } }>("prometheus/api/v1/rules", { signal })).data.groups;
+/** A warning may say that a group is not evaluated. */
+export const fetchGroups = (signal: AbortSignal) =>
+  request<{ data: { groups: Group[] }; warnings?: string[] }>("prometheus/api/v1/rules", { signal });
 
 export const fetchHistory = (parameters: Parameters, tenant: string | undefined, signal: AbortSignal) =>
   request<{ events: AlertEvent[]; truncated: boolean }>(`api/v1/alerts/history?${form(parameters)}`, {

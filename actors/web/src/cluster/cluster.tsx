@@ -10,6 +10,7 @@ import { pure, sameData } from "../ui/pure";
 import { confirmMove, confirmRebalance } from "./actions";
 import { Moves } from "./moves";
 import { Nodes } from "./nodes";
+import { Quota } from "./quota";
 import { type Cell, cell, HEALTH, type Health, shards } from "./shards";
 import { Storage } from "./storage";
 
@@ -92,6 +93,7 @@ export function Cluster({ model }: { model: Model }) {
       </div>
       <Nodes model={model} shards={all} />
       <Storage model={model} />
+      <Quota />
       <p class="bar faint">
         {ADVICE[worst].next ?? "Select a replica to move it."}
         {collapsed && <button onClick={() => setExpanded(true)}>Show {withHealth("healthy").length} healthy</button>}
