@@ -117,7 +117,7 @@ impl AlertsHandle {
     }
 
     /// Stores a valid group, and returns warnings for its author. A group that exists keeps its selector, because its receivers may not be
-    /// meant to see more. `caller` is the selector of whoever asks.
+    /// meant to see more. `caller` is the caller's selector.
     pub async fn put_group(
         &self,
         group: OwnedGroup,
