@@ -215,7 +215,8 @@ async fn a_node_whose_tenant_fills_every_kind_of_object_stays_within_its_memory_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_objects_that_no_longer_fit_fail_only_for_their_tenant_and_can_be_removed() {
-    let mut world = TestCluster::prepare_shards(1, 1, "memory_bytes = '4 GiB'\n", "");
+    let receivers = Receivers::start().await;
+    let mut world = TestCluster::prepare_shards(1, 1, "memory_bytes = '4 GiB'\n", &receivers.table("chat", "webhook"));
     world.start_all().await;
     let summary = format!("{{{{ reReplaceAll `{COSTLY}` `` `` }}}}");
     let costly = format!("{{a=`b`}}{}", format!(" |~ `{COSTLY}`").repeat(16));
@@ -242,6 +243,9 @@ async fn stored_objects_that_no_longer_fit_fail_only_for_their_tenant_and_can_be
         let (status, text) = send(&world, NOISY, request).await;
         assert!(status == 503 && text.contains(why), "{status} {text}");
     }
+    expect_ok(&world, "quiet", group(1, [json!({"alert": "Panic", "search": "panic"})], "1s")).await;
+    expect_ok(&world, "quiet", push(&["panic: disk is gone".to_owned()])).await;
+    receivers.wait_for_text("chat", "disk is gone").await;
     let listed: Value = serde_json::from_str(&expect_ok(&world, NOISY, get(DELETE_PATH)).await).unwrap();
     let cancel = |request: &Value| format!("{DELETE_PATH}?request_id={}", request["request_id"].as_str().unwrap());
     let others = ["/api/v1/pipeline".to_owned(), format!("{RULER_PATH}/tests")];

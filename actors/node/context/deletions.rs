@@ -28,7 +28,7 @@ impl HidingRequest {
 
     pub fn compile(&self, thread: &dyn WorkerThread) -> Result<Deletion, String> {
         let selection = self.request.selection().expect("it hides records");
-        // Every node compiles a new request at the same moment, which would delay the writes of all tenants.
+        // Every node may compile a new request at the same moment, which would delay the writes of all tenants.
         if selection.query.len() > QUICK_QUERY_BYTES_MAX {
             thread.give_way();
         }

@@ -28,7 +28,9 @@ impl ShardReaderFactory {
 impl ShardReader {
     /// Asks the leader for the offset after the last acknowledged record. Fails with `Removed` if retention has removed `from`.
     pub(super) async fn probe(&self, shard: ShardId, from: u64) -> Result<u64, QueryError> {
-        let request = Arc::new(QueryScope::default().request(ShardOperation::Offsets(nothing_from(from)), Vec::new()));
+        // A read of all tenants would wait for their delete requests to compile, and fail with any of them. No tenant has this name.
+        let scope = QueryScope { tenant: Some("".into()), ..QueryScope::default() };
+        let request = Arc::new(scope.request(ShardOperation::Offsets(nothing_from(from)), Vec::new()));
         let deadline = Instant::now() + 2 * limits::UNAVAILABLE_AFTER;
         let silent = |_| QueryError::Unavailable { shard, why: "its leader did not respond".to_owned() };
         Ok(timeout_at(deadline, self.read(shard, &request, deadline)).await.map_err(silent)??.partial.end)
