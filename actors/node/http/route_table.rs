@@ -64,13 +64,15 @@ impl RequiredAccess {
         }
     }
 
-    /// Returns true if a request with this method changes the cluster, its tokens, its limits, its rules or its delete requests, or cancels a query.
-    pub(crate) fn changes(self, method: &Method) -> bool {
+    /// Returns true if a request changes the cluster or a stored object, or cancels a query.
+    pub(crate) fn changes(route: Option<RouteMatch<'_>>, method: &Method) -> bool {
         !method.is_safe()
-            && matches!(
-                self,
-                Self::OPERATE | Self::DELETE | Self::RULES | Self::ADMIN | Self::AnyAdmin | Self::AnyOperator
-            )
+            && match Self::of(route) {
+                // A reader can save a search.
+                Self::READ => route.is_some_and(|route| route.class() == RouteTrafficKind::Admin),
+                Self::WRITE | Self::Public | Self::Metrics | Self::Authenticated => false,
+                Self::OPERATE | Self::DELETE | Self::RULES | Self::ADMIN | Self::AnyAdmin | Self::AnyOperator => true,
+            }
     }
 }
 

@@ -119,7 +119,7 @@ impl Authenticator {
         if is_stale {
             principal.authorize(stale::OPERATION)?;
         }
-        authorize(&principal, parts, access)?;
+        authorize(&principal, parts, route)?;
         Ok((principal, credentials))
     }
 
@@ -295,11 +295,14 @@ pub(crate) struct TokenRequirement(pub(crate) bool);
 
 /// Authorizes a request from its method, path and headers. Handlers resolve the tenant again, but only a rejection here reaches the audit
 /// log.
-fn authorize(principal: &Principal, parts: &request::Parts, access: RequiredAccess) -> Result<(), AccessError> {
+fn authorize(principal: &Principal, parts: &request::Parts, route: Option<RouteMatch<'_>>) -> Result<(), AccessError> {
+    let access = RequiredAccess::of(route);
     access.operation(&parts.method).map_or(Ok(()), |operation| principal.authorize(operation))?;
     // A name in the path of a request that changes the cluster is written to the server log and the metadata group's Raft log, so the path
     // must not contain a token.
-    if access.changes(&parts.method) && decode_segment(parts.uri.path()).is_ok_and(|path| contains_token(&path)) {
+    if RequiredAccess::changes(route, &parts.method)
+        && decode_segment(parts.uri.path()).is_ok_and(|path| contains_token(&path))
+    {
         return Err(AccessError::TokenInPath);
     }
     // If the tenant header is malformed or missing, the route's handler reports that when it needs the tenant.

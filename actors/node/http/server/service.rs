@@ -141,7 +141,6 @@ impl HttpService {
         paths::rewrite(routes, &mut parts);
         websocket::decode_subprotocol_headers(&mut parts.headers);
         let route = routes.resolve(&parts.method, parts.uri.path());
-        let access = RequiredAccess::of(route);
         let (principal, credentials) = match authenticator.admit(&parts, route, connection).await {
             Ok(admitted) => admitted,
             Err(error) => {
@@ -151,9 +150,7 @@ impl HttpService {
         };
         // Without authentication nothing is audited and no credentials expire, so the headers are not needed again.
         let saved_head = authenticator.authenticates().then(|| parts.clone());
-        // A reader changes the cluster too, by saving a search.
-        let is_stored = access == RequiredAccess::READ && route.is_some_and(|it| it.class() == RouteTrafficKind::Admin);
-        let changes = access.changes(&parts.method) || is_stored && !parts.method.is_safe();
+        let changes = RequiredAccess::changes(route, &parts.method);
         if self.port != PortSettings::default() {
             parts.extensions.insert(self.port.clone());
         }
