@@ -68,6 +68,11 @@ impl HttpResponse {
         matches!(self.status.as_u16(), 408 | 429 | 500 | 502 | 503 | 504)
     }
 
+    /// A node answers a push with 204. A proxy's maintenance page has 200, and has stored nothing.
+    pub(crate) fn acknowledges_push(&self) -> bool {
+        self.status == StatusCode::NO_CONTENT
+    }
+
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         self.headers.get(RETRY_AFTER)?.to_str().ok()?.parse().ok().map(Duration::from_secs)
     }

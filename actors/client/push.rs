@@ -98,7 +98,8 @@ pub(crate) async fn send(
     let headers = [key.map(|key| (KEY_HEADER, key)), is_lenient.then_some((LENIENT_HEADER, "true"))];
     let headers = &headers.into_iter().flatten().collect::<Vec<_>>();
     let attempt = |transport: http::Client, node: String| async move {
-        AttemptError::check(transport.post_push(&node, headers, body.clone()).await).map(|response| response.shards())
+        let response = AttemptError::check(transport.post_push(&node, headers, body.clone()).await)?;
+        if response.acknowledges_push() { Ok(response.shards()) } else { Err(AttemptError::Status(Box::new(response))) }
     };
     dispatcher.run(Traffic::Push, policy, attempt).await
 }

@@ -40,7 +40,7 @@ impl PushOutcome {
             }
             Err(error) => return Self::Retry { reason: error.to_string(), after: None },
         };
-        if answer.status.is_success() {
+        if answer.acknowledges_push() {
             Self::Stored { shards: answer.shards() }
         } else if answer.is_transient() {
             Self::Retry { reason: format!("{}: {}", answer.status, answer.text()), after: answer.retry_after() }

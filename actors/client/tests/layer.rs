@@ -116,10 +116,12 @@ fn rejected_events_are_counted_and_reported() {
 
 #[test]
 fn a_batch_is_kept_while_a_proxy_refuses_it() {
-    let refusals = [status(404, "no route"), status(400, "plain HTTP"), status(400, "plain HTTP")];
+    let refusals =
+        [status(404, "no route"), status(200, "maintenance"), status(400, "plain HTTP"), status(400, "plain HTTP")];
     let fixture = Fixture::new(MockNode::replying(refusals), |layer| layer);
     fixture.emit(|| info!("event"));
     assert_eq!(counts(fixture.guard.flush(WAIT)), [1, 0, 0]);
+    assert_eq!(fixture.node.pushes().len(), 5);
 }
 
 #[test]
