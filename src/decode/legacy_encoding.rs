@@ -14,6 +14,10 @@ use millpond_base::limits::READ_BYTES_MAX;
 const RELIABLE_BYTES: usize = 128;
 /// More are hardly letters of one alphabet in UTF-8 by chance.
 const CHANCE_BYTES_MAX: usize = 6;
+/// A line that is cut at both ends has two stray bytes at its start, and part of a character at its end.
+const CUT_PIECES_MAX: usize = 3;
+/// Beside those, this many characters are not valid by chance.
+const CUT_CHARACTERS_MIN: usize = 12;
 /// After this many, detection is not repeated.
 const SETTLED_BYTES: usize = 4 << 10;
 
@@ -60,6 +64,9 @@ pub struct LegacyDecoder {
     /// The lines from which the encoding is detected, without most of their ASCII.
     sample: Vec<u8>,
     evidence: usize,
+    /// Whether a line so far was certainly not UTF-8, and whether one certainly was. They decide the lines that could be either.
+    has_legacy: bool,
+    has_utf8: bool,
     /// The end of the last chunk, which may be within a character.
     rest: Vec<u8>,
     notices: Vec<EncodingNotice>,
@@ -88,10 +95,14 @@ fn is_mostly_utf8(line: &[u8]) -> bool {
     valid + 2 >= 4 * invalid
 }
 
-/// Returns true for a line that is hardly valid UTF-8 by chance.
+/// Returns true for a line that is hardly valid UTF-8 by chance. A long one may be cut within a character at each end.
 fn is_clearly_utf8(line: &[u8]) -> bool {
-    let Ok(text) = std::str::from_utf8(line) else { return false };
-    let mut others = text.chars().filter(|character| !character.is_ascii());
+    let characters = line.utf8_chunks().flat_map(|chunk| chunk.valid().chars());
+    let mut others = characters.filter(|character| !character.is_ascii());
+    let cuts = line.utf8_chunks().filter(|chunk| !chunk.invalid().is_empty()).take(CUT_PIECES_MAX + 1).count();
+    if cuts > CUT_PIECES_MAX || cuts > 0 && others.clone().count() < CUT_CHARACTERS_MIN {
+        return false;
+    }
     let has_accent =
         || line.windows(2).any(|bytes| bytes[0].is_ascii_alphanumeric() && matches!(bytes[1], 0xc2 | 0xc3));
     // Latin, Greek, Cyrillic and Arabic.
@@ -158,21 +169,23 @@ impl LegacyDecoder {
             if chunk.split(|byte| *byte == b'\n').any(is_doubtful) {
                 self.note(EncodingNotice::Ambiguous);
             }
+            self.has_utf8 = self.has_utf8 || chunk.split(|byte| *byte == b'\n').any(is_clearly_utf8);
             return chunk;
         }
         let lines = chunk.split_inclusive(|byte| *byte == b'\n');
         if !self.is_given && self.evidence < SETTLED_BYTES {
             self.detect(lines.clone().filter(|line| !is_mostly_utf8(line)));
         }
+        self.has_legacy = self.has_legacy || lines.clone().any(|line| !is_mostly_utf8(line));
+        let is_only_utf8 = |line| is_clearly_utf8(line) && !self.may_be_legacy(line);
+        self.has_utf8 = self.has_utf8 || lines.clone().any(is_only_utf8);
         let mut text = String::with_capacity(2 * chunk.len());
         for line in lines {
             let encoding = self.encoding_of(line);
             if encoding == ISO_2022_JP {
                 self.note(EncodingNotice::Detected(encoding.name()));
             }
-            let may_be_in =
-                |legacy| legacy != UTF_8 && non_ascii(line) <= CHANCE_BYTES_MAX && is_ambiguous(line, legacy);
-            if encoding == UTF_8 && self.encoding.is_some_and(may_be_in) {
+            if encoding == UTF_8 && self.may_be_legacy(line) {
                 self.note(EncodingNotice::Ambiguous);
             }
             let (line, has_errors) = encoding.decode_without_bom_handling(line);
@@ -184,12 +197,23 @@ impl LegacyDecoder {
         text.into()
     }
 
+    /// Returns true if the line could be valid UTF-8 by chance.
+    fn may_be_legacy(&self, line: &[u8]) -> bool {
+        let may_be_in = |legacy| legacy != UTF_8 && non_ascii(line) <= CHANCE_BYTES_MAX && is_ambiguous(line, legacy);
+        self.encoding.is_some_and(may_be_in)
+    }
+
     fn encoding_of(&self, line: &[u8]) -> &'static Encoding {
         if !self.is_given && has_shift(line) && !ISO_2022_JP.decode_without_bom_handling(line).1 {
             return ISO_2022_JP;
         }
         if let Some(legacy) = self.encoding.filter(|legacy| mixes_alphabets(line) && is_ambiguous(line, legacy)) {
             return legacy;
+        }
+        // GBK's `2楼` is UTF-8's `2¥`. Only an accent within a word outweighs a file that has no other UTF-8.
+        let has_accent = || line.windows(2).any(|bytes| bytes[0].is_ascii_lowercase() && bytes[1] == 0xc3);
+        if self.has_legacy && !self.has_utf8 && self.may_be_legacy(line) && !has_accent() {
+            return self.encoding.unwrap_or(UTF_8);
         }
         let applies = |legacy: &&'static Encoding| {
             if self.is_given {
@@ -254,11 +278,12 @@ mod tests {
             let bytes = Encoding::for_label(name.as_bytes()).unwrap().encode(&text).0;
             assert_eq!(decoded(Some(name), &bytes, 7), (text.clone(), Vec::new()));
             let mixed = [&bytes, "这是另一个程序\ncafé\n25°C\nошибка".as_bytes()].concat();
-            let (read, mut notices) = decoded(None, &mixed, usize::MAX);
-            notices.retain(|notice| *notice != EncodingNotice::Ambiguous);
+            // `café` is also valid in the encodings with two bytes for a character.
+            let doubt = (!name.starts_with("windows")).then_some(EncodingNotice::Ambiguous);
+            let notices = [EncodingNotice::Detected(name)].into_iter().chain(doubt).collect();
             assert_eq!(
-                (read, notices),
-                (format!("{text}这是另一个程序\ncafé\n25°C\nошибка"), vec![EncodingNotice::Detected(name)])
+                decoded(None, &mixed, usize::MAX),
+                (format!("{text}这是另一个程序\ncafé\n25°C\nошибка"), notices)
             );
         }
     }
@@ -273,14 +298,26 @@ mod tests {
     }
 
     #[test]
+    fn utf8_that_is_cut_within_characters_stays_although_an_encoding_is_given() {
+        let text = "用户登录失败请稍后重试".repeat(3);
+        let expected = format!("\u{fffd}\u{fffd}{}\u{fffd}", &text[3..96]);
+        assert_eq!(
+            decoded(Some("gbk"), &text.as_bytes()[1..98], 999),
+            (expected, vec![EncodingNotice::Invalid("UTF-8")])
+        );
+    }
+
+    #[test]
     fn a_line_of_gbk_that_is_also_valid_utf8_is_converted_or_reported() {
         let gbk = |text: &str| encoding_rs::GBK.encode(text).0.into_owned();
         let mixed = [&gbk("状态\n"), "Größe für Müller\nошибка\n".as_bytes()].concat();
         assert_eq!(decoded(Some("gbk"), &mixed, 9), ("状态\nGröße für Müller\nошибка\n".to_owned(), Vec::new()));
         assert_eq!(decoded(Some("gbk"), "25°C".as_bytes(), 9), ("25°C".to_owned(), vec![EncodingNotice::Ambiguous]));
         assert_eq!(decoded(None, &gbk("状态 200\n"), 99).1, [EncodingNotice::Ambiguous]);
-        let (text, notices) = decoded(None, &gbk("支付失败：余额不足，请稍后重试\n状态\n2楼\n"), 99);
-        assert!(text.contains("状态") && notices.contains(&EncodingNotice::Ambiguous), "{text} {notices:?}");
+        let text = "支付失败：余额不足，请稍后重试\n状态\n2楼\n";
+        assert_eq!(decoded(Some("gbk"), &gbk(text), 9), (text.to_owned(), Vec::new()));
+        assert_eq!(decoded(None, &gbk(text), 99), (text.to_owned(), vec![EncodingNotice::Guessed("GBK")]));
+        assert_eq!(decoded(Some("gbk"), &[&gbk(text), "Größe".as_bytes()].concat(), 9).0, format!("{text}Größe"));
         let real = "«Größe» ошибка σφάλμα שגיאה خطأ սխալ Հայաստան и\u{306}од đường\n";
         real.split(' ').for_each(|word| assert_eq!(decoded(None, word.as_bytes(), 99), (word.to_owned(), Vec::new())));
     }
