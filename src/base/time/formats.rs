@@ -533,7 +533,8 @@ impl<'a> TimestampParser<'a> {
         let half = self.meridiem();
         if half.is_none()
             && hour <= 12
-            && let Some(is_afternoon) = leading_half.or_else(|| self.trailing_east_asian_half())
+            && let Some(is_afternoon) =
+                leading_half.or_else(|| self.trailing_east_asian_half()).or_else(|| self.local_half(&date))
         {
             hour = hour % 12 + if is_afternoon { 12 } else { 0 };
         }
@@ -597,6 +598,18 @@ impl<'a> TimestampParser<'a> {
             self.0 = before;
         }
         half
+    }
+
+    /// Parses AM or PM in Vietnamese, Greek, Arabic or Turkish. After an ISO date, `CH` and `SA` are rather countries.
+    fn local_half(&mut self, date: &TimestampParts) -> Option<bool> {
+        const HALVES: [&str; 8] = ["SA", "CH", "πμ", "μμ", "ص", "م", "ÖÖ", "ÖS"];
+        let text = self.0.strip_prefix(b" ").filter(|_| date.is_unordered)?;
+        let after = |half: &str| {
+            text.strip_prefix(half.as_bytes()).filter(|rest| matches!(rest, [] | [b' ' | b']' | b'\t', ..]))
+        };
+        let (at, rest) = HALVES.into_iter().enumerate().find_map(|(at, half)| Some((at, after(half)?)))?;
+        self.0 = rest;
+        Some(at % 2 == 1)
     }
 
     /// Parses a zone abbreviation, an offset, both, or a name such as `Europe/Berlin`.

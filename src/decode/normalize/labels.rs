@@ -167,7 +167,8 @@ impl RecordNormalizer {
         for (wanted, name) in self.source.labels.iter().zip(&self.promoted) {
             if record.labels.len() < LABELS_MAX
                 && !record.has_label(name.as_str())
-                && let Some(value) = record.take(wanted)
+                // A label's name has lost the letters beyond ASCII, so the field stays.
+                && let Some(value) = if wanted.is_ascii() { record.take(wanted) } else { record.get(wanted).cloned() }
             {
                 record.labels.push((name.clone(), value));
             }

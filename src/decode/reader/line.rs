@@ -92,8 +92,12 @@ pub(super) fn search(line: &[u8], time_context: &TimestampDefaults) -> Option<(P
 /// Returns the start of a line without its color codes, if it has any.
 fn uncolored_start(line: &[u8]) -> Option<Vec<u8>> {
     memchr::memchr(0x1b, &line[..line.len().min(SEARCHED_BYTES)])?;
-    let bytes = std::iter::successors(line.split_first(), |(_, rest)| without_colors_at_start(rest).split_first());
-    Some(bytes.map(|(byte, _)| *byte).take(2 * SEARCHED_BYTES).collect())
+    Some(uncolored(line).take(2 * SEARCHED_BYTES).collect())
+}
+
+pub(super) fn uncolored(line: &[u8]) -> impl Iterator<Item = u8> {
+    let next = |rest| without_colors_at_start(rest).split_first();
+    std::iter::successors(next(line), move |(_, rest)| next(rest)).map(|(byte, _)| *byte)
 }
 
 fn search_plain(line: &[u8], time_context: &TimestampDefaults) -> Option<(ParsedTime, TimePlace)> {

@@ -459,7 +459,7 @@ impl LogReader {
                 is_timed = self.starts_record(rest);
             }
         }
-        self.joiner.push(TextLine { entry, start, is_timed, output: None }, &mut self.ready);
+        self.joiner.push(TextLine::new(entry, start, is_timed, None), &mut self.ready);
     }
 
     fn add_fields(&self, record: &mut RawRecord) {
@@ -478,7 +478,7 @@ impl LogReader {
     fn push_container_line(&mut self, mut entry: RecordAtLine, output: SharedText) {
         self.add_fields(&mut entry.record);
         let is_timed = self.starts_record(entry.record.text.as_bytes());
-        self.joiner.push(TextLine { entry, start: 0, is_timed, output: Some(output) }, &mut self.ready);
+        self.joiner.push(TextLine::new(entry, 0, is_timed, Some(output)), &mut self.ready);
     }
 
     /// Returns true if what a container wrote is an object or has a timestamp of its own.

@@ -48,18 +48,30 @@ impl FromStr for MultilineMode {
 
 #[derive(Debug)]
 pub(super) struct TextLine {
-    pub(super) entry: RecordAtLine,
+    entry: RecordAtLine,
     /// The length of the prefix that Docker has added: a service of Compose, a timestamp, or both.
-    pub(super) start: usize,
+    start: usize,
+    /// The rest without its color codes, if it has any.
+    uncolored: Option<Vec<u8>>,
     /// Whether the line contains a timestamp.
-    pub(super) is_timed: bool,
+    is_timed: bool,
     /// The container's output stream (stdout or stderr), if a container wrote the line.
-    pub(super) output: Option<SharedText>,
+    output: Option<SharedText>,
 }
 
 impl TextLine {
-    fn bytes(&self) -> &[u8] {
+    pub(super) fn new(entry: RecordAtLine, start: usize, is_timed: bool, output: Option<SharedText>) -> Self {
+        let text = &entry.record.text.as_bytes()[start..];
+        let uncolored = memchr::memchr(0x1b, text).map(|_| super::line::uncolored(text).collect());
+        Self { entry, start, uncolored, is_timed, output }
+    }
+
+    fn as_written(&self) -> &[u8] {
         &self.entry.record.text.as_bytes()[self.start..]
+    }
+
+    fn bytes(&self) -> &[u8] {
+        self.uncolored.as_deref().unwrap_or_else(|| self.as_written())
     }
 
     fn service(&self) -> Option<&[u8]> {
@@ -162,7 +174,7 @@ impl MultilineJoiner {
         }
         match &self.mode {
             MultilineMode::Off => out.push_back(Ok(line.entry)),
-            MultilineMode::Start(start) if start.is_match(line.bytes()) => {
+            MultilineMode::Start(start) if start.is_match(line.as_written()) => {
                 self.begin(line, StackTraceState::Plain, out)
             }
             MultilineMode::Start(_) => self.append(line, StackTraceState::Frames, out),

@@ -65,7 +65,7 @@ fn error_column(bytes: &[u8]) -> usize {
 }
 
 /// Removes the `labels` object and returns its members, with names converted to valid label names. Also returns those whose names
-/// then equal an earlier one's because they lose letters, which are kept as fields.
+/// lose letters that way, which are kept as fields too.
 fn take_labels(document: &mut JsonObjectMembers) -> (TextPairs, TextPairs) {
     let (mut labels, mut foreign) = (TextPairs::new(), TextPairs::new());
     document.0.retain(|(name, value)| {
@@ -74,9 +74,10 @@ fn take_labels(document: &mut JsonObjectMembers) -> (TextPairs, TextPairs) {
         for (name, JsonText { text, .. }) in members {
             match label_name(name.as_str()) {
                 Cow::Borrowed(_) => labels.push((name, text)),
-                Cow::Owned(valid)
-                    if !name.as_bytes().is_ascii() && labels.iter().any(|(taken, _)| taken.as_str() == valid) =>
-                {
+                Cow::Owned(valid) if !name.as_bytes().is_ascii() => {
+                    if labels.iter().all(|(taken, _)| taken.as_str() != valid) {
+                        labels.push((valid.into(), text.clone()));
+                    }
                     foreign.push((name, text));
                 }
                 Cow::Owned(valid) => labels.push((valid.into(), text)),

@@ -232,6 +232,14 @@ fn an_object_after_an_error_belongs_to_it_only_if_a_trace_follows() {
 }
 
 #[test]
+fn a_trace_in_color_is_one_record_with_the_members_of_its_error() {
+    let frames =
+        "    at f \x1b[90m(/app/\x1b[39ma.js:8:9\x1b[90m)\x1b[39m\n\x1b[90m    at node:internal/main:28:49\x1b[39m";
+    let trace = format!("Error: b\n{frames} {{\n  token: {{\n    a: \x1b[32m'x'\x1b[39m\n  }}\n}}");
+    assert_records_round_trip(&["start", &trace, "end"]);
+}
+
+#[test]
 fn an_object_does_not_join_the_lines_since_an_earlier_error_and_a_thrown_one_is_whole() {
     let object = "{\n  id: 1,\n  password: {\n    old: 'x'\n  }\n}";
     assert_records_round_trip(&["start", "Error: refused", "connected", "GET /users 200", object, "end"]);
