@@ -33,6 +33,13 @@ fn built_in_redactions_replace_secrets() {
             "?u%5Bpassword%5D=a&u[password]=b&n=%3Fpassword%3Dc%26b",
             "?u%5Bpassword%5D=#&u[password]=#&n=%3Fpassword%3D#%26b",
         ),
+        ("dial app:a@b/c@tcp(db:3306)/x, then root@tcp(db)/x", "dial app:#@tcp(db:3306)/x, then root@tcp(db)/x"),
+        ("【password】：a1 {:password \"a b\", :x 1}", "【password】：# {:password \"#\", :x 1}"),
+        (
+            r#"[{password,"a b"},{password, <<"c">>}] {password, user}"#,
+            r##"[{password,"#"},{password, <<"#">>}] {password, user}"##,
+        ),
+        ("password: \x1b[32m`it's \"a\"`\x1b[39m }", "password: \x1b[32m`#`\x1b[39m }"),
         ("b=4111%201111%201111%201111&h=Bearer%20abcdefgh12345678", "b=#&h=Bearer%20#"),
         (
             r"{\x22password\x22:\x22a b\x22,\x22c\x22:\x224111111111111111\x22}",

@@ -9,8 +9,9 @@ use regex_automata::meta::Regex;
 use crate::Pace;
 use crate::stages::query::reason;
 
-/// Tokens with a fixed prefix, then credentials that the text before them gives away. Each starts with a literal, so it is found quickly.
-const TOKENS: [&str; 3] = [
+/// Tokens with a fixed prefix, then credentials that the text before them gives away. Each starts or ends with a literal, so it is found
+/// quickly.
+const TOKENS: [&str; 4] = [
     concat!(
         r"eyJ[\w-]{8,}\.[\w-]{2,}\.[\w-]*(?:\.[\w-]+\.[\w-]+)?",
         r"|mpt_[0-9a-f]{64}",
@@ -28,6 +29,8 @@ const TOKENS: [&str; 3] = [
     ),
     // After the colon, digits up to a slash or a query are a port.
     r#":(?://|\\/\\/)[^\s:/@"\\]*:(?P<secret>[^\s/?#"\\]+|\d*[^\s\d/?#"\\@](?:[^\s"\\@]|\\/)*)@"#,
+    // The address of a MySQL server, as Go's driver spells it.
+    r#":(?P<secret>[^\s"\\/][^\s"\\]*)@tcp\("#,
 ];
 
 /// Returns true if the line looks like one from the body of a PEM or OpenSSH key, which a reader of files makes a record of its own.

@@ -9,12 +9,12 @@ use super::keys::{FILLER_BYTES_MAX, QUOTES, has_suffix, is_in_name, prefix_lengt
 use super::{JsonStrings, php};
 
 const SEPARATORS: [&[u8]; 8] = [b"=>", b"=", b":", b"%3D", b"%3A", "：".as_bytes(), "＝".as_bytes(), br"\uff1a"];
-const CLOSING_BRACKETS: [&[u8]; 2] = [b"]", b"%5D"];
+const CLOSING_BRACKETS: [&[u8]; 4] = [b"]", b"%5D", "】".as_bytes(), "」".as_bytes()];
 /// What Python and Rust print before the quote of a value.
 const WRAPPERS: [&[u8]; 7] = [b"Some(", b"String(", b"b", b"u", b"N", b"E", b"_binary"];
-/// The opening and closing marks of quotes that have no escapes, of Python's tuples and of Node's buffers.
-const PAIRED_QUOTES: [(&str, &str); 7] =
-    [("`", "`"), ("('", "')"), ("<Buffer ", ">"), ("“", "”"), ("‘", "’"), ("「", "」"), ("【", "】")];
+/// The opening and closing marks of quotes that have no escapes, of Erlang's binaries, of Python's tuples and of Node's buffers.
+const PAIRED_QUOTES: [(&str, &str); 8] =
+    [("`", "`"), ("<<\"", "\">>"), ("('", "')"), ("<Buffer ", ">"), ("“", "”"), ("‘", "’"), ("「", "」"), ("【", "】")];
 /// Chinese for "is", as in `密码为：`.
 const COPULAS: [&[u8]; 2] = ["为".as_bytes(), "是".as_bytes()];
 /// A shorter word after a copula is part of the sentence, as in `密码为8位`.
@@ -108,11 +108,7 @@ fn value_after(text: &[u8], key: Range<usize>, strays: &mut usize) -> Option<Ran
     let is_option =
         name.starts_with(b"--") || name.starts_with(b"-") && before.is_some_and(|byte| b" \"'[".contains(byte));
     if text.get(closed) == Some(&b',') {
-        let starts_pair = [&b"('"[..], b"(b'", b"(\""].iter().any(|start| text[..name_start].ends_with(start));
-        let ends_pair = |value: &Range<usize>| starts_pair && text.get(value.end + 1) == Some(&b')');
-        return (is_option || starts_pair)
-            .then(|| next_element(text, closed + 1))?
-            .filter(|value| is_option || ends_pair(value));
+        return after_comma(text, name_start, closed + 1, is_option);
     }
     if let Some(value) = in_form_part(text, name_start, closed) {
         return Some(value);
@@ -132,7 +128,8 @@ fn value_after(text: &[u8], key: Range<usize>, strays: &mut usize) -> Option<Ran
     let is_sql = name.ends_with(b"password") && closed == name_end && spaced > closed && word.starts_with(b"'");
     // Scala prints `Map(a -> 1, password -> x)`. Elsewhere the arrow leads to a result, as in `POST /token -> 200`.
     let is_entry = word == b"->" && (before == Some(&b'(') || text[..name_start].ends_with(b", "));
-    let unusual = is_entry.then_some(word.len()).or((is_flag || is_said || is_sql).then_some(0));
+    let is_clojure = before == Some(&b':') && spaced > closed && prefix_length(word, &QUOTES).is_some();
+    let unusual = is_entry.then_some(word.len()).or((is_flag || is_said || is_sql || is_clojure).then_some(0));
     let separator = &text[spaced..spaced + prefix_length(&text[spaced..], &SEPARATORS).or(unusual)?];
     let is_quoted = prefix_length(&text[name_end..], &QUOTES).is_some();
     // A path or a source location, as in `/reset-password: 200` and `secret.go:42`.
@@ -176,6 +173,18 @@ fn value_after(text: &[u8], key: Range<usize>, strays: &mut usize) -> Option<Ran
     }
     let argument = (is_option && separator == b"=").then(|| end_of_argument(text, name_start, start)).flatten();
     Some(start..argument.map_or(bare, |end| end.max(bare)))
+}
+
+/// Returns the element after a flag in a list, or after the key in a tuple of Python or Erlang.
+fn after_comma(text: &[u8], name_start: usize, at: usize, is_option: bool) -> Option<Range<usize>> {
+    if text[..name_start].ends_with(b"{") {
+        let start = skip(text, at, &[b" "]);
+        let string = || next_element(text, start).filter(|_| prefix_length(&text[start..], &QUOTES).is_some());
+        return in_paired_quotes(text, start).or_else(string);
+    }
+    let starts_pair = [&b"('"[..], b"(b'", b"(\""].iter().any(|start| text[..name_start].ends_with(start));
+    let ends_pair = |value: &Range<usize>| starts_pair && text.get(value.end + 1) == Some(&b')');
+    (is_option || starts_pair).then(|| next_element(text, at))?.filter(|value| is_option || ends_pair(value))
 }
 
 /// Returns the end of a value whose start shows that it is an object. After a key in quotes, a bracket is enough.
@@ -353,7 +362,7 @@ fn in_paired_quotes(text: &[u8], at: usize) -> Option<Range<usize>> {
     // The marks may be characters of a value without quotes.
     let end = start + length + close.len();
     let is_end =
-        |next: &u8| if open.is_ascii() { b" ,;})]\r\n\\\"".contains(next) } else { !next.is_ascii_alphanumeric() };
+        |next: &u8| if open.is_ascii() { b" ,;})]\r\n\x1b\\\"".contains(next) } else { !next.is_ascii_alphanumeric() };
     text.get(end).is_none_or(is_end).then_some(start..start + length)
 }
 
