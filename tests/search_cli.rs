@@ -405,6 +405,7 @@ async fn a_plain_search_is_summarized_followed_with_fields_fed_and_deleted() {
     let none = run(&url, "search refused --count --fail-empty").await;
     assert_eq!((none.code, &*none.out), (1, "0\n"));
     assert_eq!(words("search paid --values route").await, ["/a 2", "/b 1"]);
+    assert_eq!(words("search route:/b --values message").await, ["paid id=7 route=/b 1"]);
     assert!(run(&url, "search --values id --limit 2").await.errors.contains("only the 2 most frequent"));
     assert!(words("search route:/a --patterns").await[0].starts_with("2 unknown paid id="));
     let tailed = Tail::start(&url, "tail id=7 --raw --since 10m --fields route,user").read(1).await;
@@ -414,7 +415,7 @@ async fn a_plain_search_is_summarized_followed_with_fields_fed_and_deleted() {
     assert!(lines(&url, "feed list").await[1].contains(r#"| search "id=42""#));
     for (search, why) in [
         ("paid NOT id=42", "you may mean: paid -id=42"),
-        ("paid not route", "`not` is a word"),
+        ("paid not found", "`not` is a word"),
         ("", "no terms"),
         ("*", "no terms"),
     ] {
@@ -423,4 +424,33 @@ async fn a_plain_search_is_summarized_followed_with_fields_fed_and_deleted() {
     }
     assert_eq!(run(&url, "delete id=42 --since 1h --yes").await.code, 0);
     assert_eq!(lines(&url, "search --raw").await, texts[1..]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pair_is_not_part_of_a_longer_one_and_members_of_lists_can_be_compared() {
+    let world = single_node().await;
+    let texts = [
+        "miss login:ann",
+        "miss login:ann.lee super-login:ann",
+        "login=ann%40x path=/api?x=1 amount=1,000 id=auth0|7",
+        "at api.example:443/x|id=auth0|ok",
+        "op=x,took=900,ok=1",
+        "took=800,op=x",
+        r#"{"items":[{"took":700}],"took":[600],"ips":["10.1.2.3"]}"#,
+    ];
+    let record =
+        |(age, line): (i64, &str)| (r#"{service_name="shop"}"#.to_owned(), now() - age * SECOND, line.to_owned());
+    push(&world, "fake", (1..).zip(texts).map(record)).await;
+    for (search, expected) in [
+        ("login:ann", &[0][..]),
+        ("login=ann OR path=/api OR amount=1", &[]),
+        ("example:443 id=auth0", &[3]),
+        ("id=auth0", &[3]),
+        ("took:>100", &[4, 5, 6]),
+        ("took:9*", &[4]),
+        ("items.took:>650 ips:ip(10.1.0.0/16)", &[6]),
+    ] {
+        let expected = Vec::from_iter(expected.iter().map(|at| texts[*at]));
+        assert_eq!(lines(&world.url(1), &format!("search {search} --raw")).await, expected, "{search}");
+    }
 }

@@ -187,6 +187,37 @@ async fn a_label_or_field_that_was_stored_under_its_ascii_name_is_found_by_the_s
         exported(&world, "城市:北京").await.into_iter().map(|(line, _)| line).collect::<Vec<_>>(),
         ["field", "label"]
     );
+    let csv = run(&world, &["search", "label", "-o", "csv", "--columns", "城市"]).await;
+    assert!(csv.ends_with(",北京\r\n"), "{csv}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_finds_what_0_2_has_numbered_and_not_another_name_with_its_ascii_form() {
+    let world = sales().await;
+    let body = [
+        json!({ "message": "numbered", "用户": "乙", "城市_2": "上海" }),
+        json!({ "message": "sent so", "城市_2": "上海" }),
+        json!({ "message": "label", "labels": { "环境": "上海" } }),
+        json!({ "message": r#"{"地区":"上海"}"#, "__": "上海" }),
+        json!({ "message": "unknown", "__": "7" }),
+    ];
+    let body = body.map(|record| format!("{record}\n")).concat();
+    assert!(world.post(1, "/api/v1/records", "application/x-ndjson", body).await.status.is_success());
+    for search in ["城市:上海", "城市:*"] {
+        let csv = run(&world, &["search", search, "-o", "csv", "--columns", "城市"]).await;
+        assert!(csv.lines().count() == 2 && csv.ends_with(",numbered,上海\r\n"), "{search}: {csv}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_label_whose_name_has_lost_its_letters_is_redacted() {
+    let world = sales().await;
+    let (url, stage) = (format!("{}/api/v1/pipeline", world.url(1)), "[[stages]]\nkind = 'redact'\nfields = ['手机']");
+    assert!(world.client.request(hyper::Method::PUT, &url, &[], stage.into()).await.unwrap().status.is_success());
+    let body = json!({ "message": "called", "labels": { "手机": "138" } }).to_string();
+    assert!(world.post(1, "/api/v1/records", "application/x-ndjson", body).await.status.is_success());
+    let csv = run(&world, &["search", "called", "-o", "csv", "--columns", "手机,__"]).await;
+    assert!(csv.ends_with(",[REDACTED],[REDACTED]\r\n"), "{csv}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -26,9 +26,10 @@ pub(super) fn matches(search: &SearchExpr, record: &ReferenceRecord) -> bool {
         }),
         SearchExpr::Pair(pair) => has_text(record, std::slice::from_ref(pair), |text| has_pair(text, &fold(pair))),
         SearchExpr::Line(test) => !record.line.is_empty() && satisfies(&record.line, test),
-        SearchExpr::Member { name, parts } => {
+        SearchExpr::Member { name, test } => {
             let is_object = record.line.trim_start().starts_with('{');
-            is_object && members(&record.line).iter().any(|(path, value)| path == name && fits(&fold(value), parts))
+            let found = if is_object { members(&record.line) } else { listed_pairs(&record.line) };
+            found.iter().any(|(path, value)| path == name && satisfies(value, test))
         }
         SearchExpr::Pattern(pattern) => fits_pattern(&record.line, pattern),
         SearchExpr::Value { name, test, otherwise } => match value(record, name) {
@@ -79,14 +80,23 @@ fn has_pair(text: &str, pair: &str) -> bool {
         })
     };
     let (is_prefix, pair) = (pair.ends_with('*'), pair.trim_end_matches('*'));
-    let joiners = |joiners| if pair.contains(['=', '<', '>']) { joiners } else { "" };
+    let is_address = regex("^[^=<>]*:[0-9]*$").is_match(pair);
+    let (in_names, in_values) = if is_address { ("", ".") } else { (".-", ".-/:@+%?'") };
+    let is_joined = |rest: &str| {
+        regex(r"^(,[0-9]|\|[0-9a-z])[^=\s]*(\s|$)").is_match(rest) && text.matches(&rest[..1]).count() == 1
+    };
     text.match_indices(pair).any(|(at, _)| {
         let before = Vec::from_iter(text[..at].chars().rev().take(2));
-        let starts =
-            matches!(before[..], ['n' | 'r' | 't', '\\']) || !goes_on(pair.chars().next(), before, joiners(".-"));
+        let starts = matches!(before[..], ['n' | 'r' | 't', '\\']) || !goes_on(pair.chars().next(), before, in_names);
         let after = text[at + pair.len()..].chars().take(2).collect();
-        starts && (is_prefix || !goes_on(pair.chars().last(), after, joiners(".-/:@+")))
+        starts && (is_prefix || !goes_on(pair.chars().last(), after, in_values) && !is_joined(&text[at + pair.len()..]))
     })
+}
+
+fn listed_pairs(line: &str) -> Vec<(String, String)> {
+    let found = Vec::from_iter(regex(r",[\pL\pN_.-]+=[^\s,)\]};]+").find_iter(line).map(|found| found.range()));
+    let pairs = found.into_iter().filter_map(|range| line[range][1..].split_once('='));
+    pairs.map(|(key, value)| (field_name(key).into_owned(), value.to_owned())).collect()
 }
 
 /// Returns the path and the text of each scalar in a JSON text that has an array.
@@ -179,12 +189,12 @@ fn field_or_key(record: &ReferenceRecord, name: &str) -> Option<String> {
 fn satisfies(value: &str, test: &ValueTest) -> bool {
     match test {
         ValueTest::Fits(parts) => fits(&fold(value), parts),
-        ValueTest::AnyFits(parts) => {
+        ValueTest::Any(test) => {
             let elements = members(value).into_iter().filter(|(path, _)| path.is_empty() && value.starts_with('['));
             let own = regex(r"^[^,]+,([\pL\pN_.-]+=|$)").is_match(value).then(|| value.split(',').next()).flatten();
             let mut values =
                 elements.map(|(_, element)| element).chain(own.into_iter().chain([value]).map(str::to_owned));
-            values.any(|value| fits(&fold(&value), parts))
+            values.any(|value| satisfies(&value, test))
         }
         ValueTest::Regex(pattern) => regex(pattern).is_match(value),
         ValueTest::Address(range) => addresses(value).into_iter().any(|address| match (range, address) {

@@ -143,7 +143,8 @@ impl ValueCounts {
         (self.values, self.is_pruned) = (values.into_iter().collect(), true);
     }
 
-    fn json(&self, name: &str, limit: usize) -> Value {
+    /// Unless the name was asked for, it has `numbers` only if nine of ten values have one unit.
+    fn json(&self, name: &str, limit: usize, is_named: bool) -> Value {
         let mut values: Vec<(&String, &Tally)> = self.values.iter().collect();
         values.sort_by_key(|(_, tally)| Reverse(tally.all));
         let values = values.iter().take(limit).map(|(value, tally)| json!({ "value": value, "count": tally.all }));
@@ -151,8 +152,9 @@ impl ValueCounts {
             "name": name, "records": self.records, "distinct": self.values.len(), "exact": !self.is_pruned,
             "values": values.collect::<Value>(),
         });
-        let is_usual = |(_, numbers): &(&Unit, &Distribution)| numbers.count >= self.records - self.records / 10;
-        if let Some((unit, numbers)) = self.numbers.iter().find(is_usual) {
+        let is_usual =
+            |(_, numbers): &(&Unit, &Distribution)| is_named || numbers.count >= self.records - self.records / 10;
+        if let Some((unit, numbers)) = self.numbers.iter().max_by_key(|(_, numbers)| numbers.count).filter(is_usual) {
             let point = |(value, tally): (&String, &Tally)| {
                 measurement(value).filter(|(found, _)| found == unit).map(|(_, value)| (value, tally.all))
             };
@@ -267,7 +269,8 @@ impl FieldCounts {
     pub(super) fn response(&self, query: &FieldCountsQuery, limit: usize) -> Value {
         let mut fields: Vec<_> = self.fields.iter().filter(|(_, counts)| counts.records > 0).collect();
         fields.sort_by_key(|(_, counts)| Reverse(counts.records));
-        let fields: Value = fields.into_iter().map(|(name, counts)| counts.json(name, limit)).collect();
+        let fields: Value =
+            fields.into_iter().map(|(name, counts)| counts.json(name, limit, query.only_keys)).collect();
         let mut body = json!({ "records": self.records.all, "truncated": self.is_truncated, "fields": fields });
         if query.selection.is_some() {
             (body["selected"], body["unusual"]) = (self.records.selected.into(), self.unusual());

@@ -45,6 +45,13 @@ pub fn is_key_of(key: &str, name: &str) -> bool {
     may_be_key_of(key, name) && (label_name(key) == name || !key.is_ascii() && Spelling::Unicode.name_of(key) == name)
 }
 
+/// Returns true if `key` is a name beyond ASCII with a number, such as `城市_2`. Beside a field with the same ASCII name, 0.2.0 stored
+/// it that way.
+pub fn is_numbered(key: &str, name: &str) -> bool {
+    let is_number = |text: &str| text.parse::<u8>().is_ok_and(|number| number > 1);
+    !name.is_ascii() && key.rsplit_once('_').is_some_and(|(stem, number)| is_number(number) && is_key_of(stem, name))
+}
+
 /// Every spelling keeps a final letter, which rules out most keys at once.
 #[inline]
 fn may_be_key_of(key: &str, name: &str) -> bool {

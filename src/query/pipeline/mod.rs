@@ -29,7 +29,8 @@ pub use columnar::{ColumnarPlan, LabelColumns};
 pub use extract::line_keys;
 pub(super) use fields::is_plain_name;
 pub use fields::{
-    ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels, is_key_of, matches_any_name, visible_name,
+    ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels, is_key_of, is_numbered, matches_any_name,
+    visible_name,
 };
 pub(super) use json::paths as json_paths;
 pub use required::{ChunkFilters, RequiredContent};

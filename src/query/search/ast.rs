@@ -25,18 +25,18 @@ pub enum SearchExpr {
     Pair(String),
     /// The line passes the test.
     Line(ValueTest),
-    /// The line is JSON, and has a value that fits these parts under the name. Arrays on the way are searched.
+    /// The line has a passing value under the name: in JSON, where arrays on the way are searched, or else in a pair after a comma.
     Member {
         name: String,
-        parts: Vec<String>,
+        test: ValueTest,
     },
     /// The whole line fits a [`WordPattern`](crate::overview::word_pattern::WordPattern).
     Pattern(String),
     /// The record has a value for `name` that passes `test`.
     ///
     /// The value is the first that is not empty of: the stream label, the last field with that name in either spelling, and the first such key
-    /// that `| extract()` finds in the line. For a name beyond ASCII, a label or field that is
-    /// stored under its ASCII name comes last. Without a value, the term matches only if `otherwise` does.
+    /// that `| extract()` finds in the line. For a name beyond ASCII, a field that 0.2.0 has numbered comes last, and then a label or field
+    /// under its ASCII name. Without a value, the term matches only if `otherwise` does.
     ///
     /// If `name` is `x_extracted` and the stream has the label `x`, the field and the key `x` come before those of `name`.
     Value {
@@ -69,8 +69,8 @@ pub enum ValueTest {
     /// The value consists of these parts, in any case, with any text between them. With one part, it is that part. The first and the last
     /// part may be empty.
     Fits(Vec<String>),
-    /// Like `Fits`, for the value, for an element of the JSON array that it is, or for its text before a comma and the next `name=`.
-    AnyFits(Vec<String>),
+    /// The value passes, or an element of the JSON array that it is, or its text before a comma and the next `name=`.
+    Any(Box<Self>),
     /// The regular expression matches somewhere in the value.
     Regex(String),
     /// The value has an address in the range.

@@ -5,8 +5,12 @@ use std::fmt;
 use serde::Serialize;
 
 /// The commands of Splunk that are recognized after `|`.
-pub(super) const COMMANDS: &str = "append bin bucket chart dedup eval eventstats fields fillnull head iplocation join lookup rare regex rename \
+const COMMANDS: &str = "append bin bucket chart dedup eval eventstats fields fillnull head iplocation join lookup rare regex rename \
     rex search sort spath stats streamstats table tail timechart top transaction where";
+
+pub(super) fn is_command(word: &str) -> bool {
+    COMMANDS.split(' ').any(|command| command == word)
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -77,6 +81,11 @@ pub(super) fn notes_of(command: &str, words: &[&str]) -> Option<Vec<Note>> {
             Some(vec![Note::Stats { measures: "count".to_owned(), by: names(by)? }, Note::Head(count)])
         }
         ("stats" | "chart" | "timechart", _) if !words.contains(&"over") => {
+            let is_known = |(at, word): (usize, &&str)| {
+                let is_alias = measures[at.saturating_sub(1)..=at].iter().any(|word| word.eq_ignore_ascii_case("as"));
+                is_alias || word.contains('=') || measure(word).is_some()
+            };
+            measures.iter().enumerate().all(is_known).then_some(())?;
             // `count as count` names no second measure.
             let mut measures = Vec::from_iter(measures.iter().filter_map(|word| measure(word)));
             measures.dedup();

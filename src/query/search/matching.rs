@@ -43,34 +43,46 @@ pub(crate) fn fits(value: &str, parts: &[String]) -> bool {
     }
 }
 
-/// See [`ValueTest::AnyFits`](super::ast::ValueTest::AnyFits).
-pub(crate) fn any_fits(value: &str, parts: &[String]) -> bool {
+fn is_in_name(character: char) -> bool {
+    character.is_alphanumeric() || "_.-".contains(character)
+}
+
+/// See [`ValueTest::Any`](super::ast::ValueTest::Any).
+pub(crate) fn any_passes(value: &str, passes: &dyn Fn(&str) -> bool) -> bool {
     let is_last_or_pair = |rest: &str| {
-        let after = rest.trim_start_matches(|next: char| next.is_alphanumeric() || "_.-".contains(next));
+        let after = rest.trim_start_matches(is_in_name);
         rest.is_empty() || after.len() < rest.len() && after.starts_with('=')
     };
     let before_pair = || value.split_once(',').filter(|(own, rest)| !own.is_empty() && is_last_or_pair(rest));
-    fits(value, parts)
-        || value.starts_with('[') && has_member(value, "", parts)
-        || before_pair().is_some_and(|(own, _)| fits(own, parts))
+    passes(value)
+        || value.starts_with('[') && has_member(value, "", passes)
+        || before_pair().is_some_and(|(own, _)| passes(own))
 }
 
-/// Returns true if a JSON text has a fitting value at the path `name`, whose keys are joined by `_`. Arrays are not part of a path.
-pub(crate) fn has_member(json: &str, name: &str, parts: &[String]) -> bool {
-    fn has(value: &Value, path: &str, parts: &[String]) -> bool {
+/// Returns true if a pair that directly follows a comma has the name and a passing value.
+pub(crate) fn has_listed_pair(line: &str, name: &str, passes: &dyn Fn(&str) -> bool) -> bool {
+    line.split(',').skip(1).filter_map(|piece| piece.split_once('=')).any(|(key, rest)| {
+        let value = rest.split(|next: char| next.is_whitespace() || ")]};".contains(next)).next().unwrap_or_default();
+        key.chars().all(is_in_name) && field_name(key) == name && !value.is_empty() && passes(value)
+    })
+}
+
+/// Returns true if a JSON text has a passing value at the path `name`, whose keys are joined by `_`. Arrays are not part of a path.
+pub(crate) fn has_member(json: &str, name: &str, passes: &dyn Fn(&str) -> bool) -> bool {
+    fn has(value: &Value, path: &str, passes: &dyn Fn(&str) -> bool) -> bool {
         match value {
-            Value::Array(elements) => elements.iter().any(|element| has(element, path, parts)),
+            Value::Array(elements) => elements.iter().any(|element| has(element, path, passes)),
             Value::Object(members) => members.iter().any(|(key, member)| {
                 let rest = path.strip_prefix(&*field_name(key)).filter(|_| !key.is_empty());
                 let rest = rest.and_then(|rest| if rest.is_empty() { Some(rest) } else { rest.strip_prefix('_') });
-                rest.is_some_and(|rest| has(member, rest, parts))
+                rest.is_some_and(|rest| has(member, rest, passes))
             }),
-            Value::String(text) => path.is_empty() && !text.is_empty() && fits(text, parts),
-            Value::Number(_) | Value::Bool(_) => path.is_empty() && fits(&value.to_string(), parts),
+            Value::String(text) => path.is_empty() && !text.is_empty() && passes(text),
+            Value::Number(_) | Value::Bool(_) => path.is_empty() && passes(&value.to_string()),
             Value::Null => false,
         }
     }
-    json.contains('[') && serde_json::from_str(json).is_ok_and(|value| has(&value, name, parts))
+    json.contains('[') && serde_json::from_str(json).is_ok_and(|value| has(&value, name, passes))
 }
 
 /// Returns true if the folded `text` has `word`, which consists of ASCII letters and digits, outside a random ID or at its edge.
@@ -105,14 +117,27 @@ fn is_in_uuid(text: &[u8], run: Range<usize>) -> bool {
 
 /// Returns true if the folded `text` has `pair`, such as `user=42`, without a longer name. Unless `is_prefix`, the value must end too.
 pub(crate) fn has_pair(text: &str, pair: &str, is_prefix: bool) -> bool {
-    // A colon also joins the parts of an address or a source location, as in `db.example:5432/shop`.
-    let (in_names, in_values) = if pair.contains(['=', '<', '>']) { (".-", ".-/:@+") } else { ("", "") };
+    // A colon before a number may be part of an address or a source location, as in `db.example:5432/shop`.
+    let is_address =
+        !pair.contains(['=', '<', '>']) && pair.trim_end_matches(|last: char| last.is_ascii_digit()).ends_with(':');
+    let (in_names, in_values) = if is_address { ("", ".") } else { (".-", ".-/:@+%?'") };
     text.match_indices(pair).any(|(at, _)| {
         let (before, after) = (&text[..at], &text[at + pair.len()..]);
         let follows_escape = [r"\n", r"\r", r"\t"].iter().any(|escape| before.ends_with(escape));
         (follows_escape || !goes_on(pair.chars().next(), before.chars().rev(), in_names))
-            && (is_prefix || !goes_on(pair.chars().next_back(), after.chars(), in_values))
+            && (is_prefix || !goes_on(pair.chars().next_back(), after.chars(), in_values) && !is_joined(text, after))
     })
+}
+
+/// Returns true if a value goes on as in `1,000` or `auth0|7`. A mark that recurs in the text or precedes a pair separates values.
+fn is_joined(text: &str, after: &str) -> bool {
+    let word = after.split(char::is_whitespace).next().unwrap_or_default();
+    let continues = match word.as_bytes() {
+        [b',', next, ..] => next.is_ascii_digit(),
+        [b'|', next, ..] => next.is_ascii_alphanumeric(),
+        _ => false,
+    };
+    continues && !word.contains('=') && text.matches(&word[..1]).nth(1).is_none()
 }
 
 /// Returns true if the `neighbours` of the character `edge` continue its word, perhaps after one of the `joiners`.

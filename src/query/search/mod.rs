@@ -21,6 +21,7 @@ pub use parser::{parse, parse_as, parse_in, required_terms};
 
 use millpond_base::deletion::Dialect;
 use millpond_base::label::{SERVICE_LABEL, Spelling};
+use millpond_base::level::LEVEL_FIELD;
 
 use super::ast::{FilterOperand, LabelMatchOp, LineFilter, LineFilterOp, LogExpr, Matcher, PipelineStage};
 use super::error::QueryError;
@@ -61,10 +62,8 @@ fn has_term(logs: &LogExpr, test: impl Fn(&SearchExpr) -> bool) -> bool {
 /// Fails if a search has a term that nodes before the cluster version `RECOVERY` take for text.
 pub fn check_for_older_nodes(logs: &LogExpr) -> Result<(), QueryError> {
     let is_new = |term: &SearchExpr| {
-        matches!(
-            term,
-            SearchExpr::Line(_) | SearchExpr::Value { test: ValueTest::Regex(_) | ValueTest::Address(_), .. }
-        )
+        matches!(term, SearchExpr::Line(_) | SearchExpr::Value { test: ValueTest::Regex(_), .. })
+            || matches!(term, SearchExpr::Value { test: ValueTest::Any(test), .. } if matches!(**test, ValueTest::Address(_)))
     };
     if has_term(logs, is_new) {
         Err(QueryError::MisreadByOlderNodes("the terms ~\"…\" and ip(…)".to_owned()))
@@ -75,12 +74,15 @@ pub fn check_for_older_nodes(logs: &LogExpr) -> Result<(), QueryError> {
 
 /// Fails unless those nodes find the same records. Otherwise a delete would not cover the records that its preview has shown.
 pub fn check_delete_for_older_nodes(logs: &LogExpr) -> Result<(), QueryError> {
-    let may_be_hidden =
-        |term: &SearchExpr| matches!(term, SearchExpr::Text(parts) if !parts.iter().all(|part| is_plain(part)));
+    // They do not decode escapes, and find no keys in a line that is cut off. Every record has a service and a level.
+    let may_be_hidden = |term: &SearchExpr| {
+        matches!(term, SearchExpr::Text(parts) if !parts.iter().all(|part| is_plain(part)))
+            || matches!(term, SearchExpr::Value { name, .. } if ![SERVICE_LABEL, LEVEL_FIELD].contains(&&**name))
+    };
     if texts(logs).any(|text| parse(text) != parse_in(text, Spelling::Unicode, Dialect::V1))
         || has_term(logs, may_be_hidden)
     {
-        let what = "this search in a delete, unlike line filters, label filters and `name:=value`";
+        let what = "this search in a delete, unlike selectors, line filters and label filters";
         return Err(QueryError::MisreadByOlderNodes(what.to_owned()));
     }
     Ok(())
@@ -113,8 +115,10 @@ fn add_highlights(expr: &SearchExpr, texts: &mut Vec<String>) {
         SearchExpr::All(items) | SearchExpr::Any(items) => items.iter().for_each(|item| add_highlights(item, texts)),
         SearchExpr::Text(parts) => texts.extend(parts.iter().map(|part| part.to_lowercase())),
         SearchExpr::ShortWord(text) | SearchExpr::Pair(text) => texts.push(text.trim_end_matches('*').to_lowercase()),
-        SearchExpr::Value { name, test: ValueTest::AnyFits(parts), .. } if name == parser::MESSAGE => {
-            texts.extend(parts.iter().map(|part| part.to_lowercase()));
+        SearchExpr::Value { name, test: ValueTest::Any(test), .. } if name == parser::MESSAGE => {
+            if let ValueTest::Fits(parts) = &**test {
+                texts.extend(parts.iter().map(|part| part.to_lowercase()));
+            }
         }
         SearchExpr::Value { otherwise, .. } => {
             // The word that precedes these terms only preselects records.

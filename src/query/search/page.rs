@@ -9,14 +9,14 @@ use std::fmt;
 use std::str::FromStr;
 
 use millpond_base::id::ShardId;
-use millpond_base::label::{SERVICE_LABEL, Spelling};
+use millpond_base::label::{SERVICE_LABEL, Spelling, label_name};
 use millpond_base::level::LEVEL_FIELD;
 use millpond_base::time::to_rfc3339;
 use serde::Serialize;
 
 use crate::error::QueryError;
 use crate::merge::ResultRecord;
-use crate::pipeline::{is_key_of, line_keys, visible_name};
+use crate::pipeline::{is_key_of, is_numbered, line_keys, visible_name};
 use crate::plan::{LogQuery, SortDirection};
 use crate::writer::{ResponseLabels, fields_of, text, write};
 
@@ -172,7 +172,14 @@ impl RecordFormat {
                         .chain(&record.parsed)
                         .find(|(key, _)| !key.is_ascii() && is_key_of(key, name))
                 };
-                let field = |name: &str| stored(name).or_else(|| by_ascii_name(name).map(|(_, value)| value.as_str()));
+                let by_number = |name: &str| {
+                    let has_namesake = || record.metadata.iter().any(|(key, _)| is_key_of(key, &label_name(name)));
+                    record.metadata.iter().find(|(key, _)| is_numbered(key, name)).filter(|_| has_namesake())
+                };
+                let field = |name: &str| {
+                    stored(name)
+                        .or_else(|| by_ascii_name(name).or_else(|| by_number(name)).map(|(_, value)| value.as_str()))
+                };
                 cells.extend(
                     columns.iter().map(|name| field(name).map(Cow::from).or_else(|| key(name)).unwrap_or_default()),
                 );

@@ -323,10 +323,12 @@ impl<'a> SearchParser<'a> {
             return Ok(Some(term));
         }
         self.at = value_start;
-        if symbol == ":"
-            && let Some(test) = self.regex()?.or_else(|| self.address())
-        {
-            return Ok(Some(self.by_alias(name, test)));
+        if symbol == ":" {
+            if let Some(test) = self.regex()? {
+                return Ok(Some(self.by_alias(name, test)));
+            } else if let Some(test) = self.address() {
+                return Ok(Some(self.in_any_place(name, test, Vec::new())));
+            }
         }
         let Some(parts) = self.value(operator)? else { return Ok(None) };
         let (value, written) = (parts.join("*"), &self.text[start..self.at]);
@@ -437,20 +439,30 @@ impl<'a> SearchParser<'a> {
         if name == "level" && parts.len() > 1 {
             return SearchExpr::Any(vec![levels_that_fit(&parts), self.value_term(name, ValueTest::Fits(parts), None)]);
         }
-        let mut places = vec![SearchExpr::Member { name: field_name(name).into_owned(), parts: parts.clone() }];
-        places.extend(written.map(|text| SearchExpr::Pair(text.to_owned())));
-        places.extend((parts.len() == 1).then(|| SearchExpr::Pair(format!("{name}={}", parts[0]))));
+        let pairs =
+            written.map(str::to_owned).into_iter().chain((parts.len() == 1).then(|| format!("{name}={}", parts[0])));
+        let pairs = pairs.map(SearchExpr::Pair).collect();
+        self.in_any_place(name, ValueTest::Fits(parts), pairs)
+    }
+
+    /// Builds a term that also tests the members of arrays and of lists of pairs. A record without the name may match one of `texts`.
+    fn in_any_place(&self, name: &str, test: ValueTest, texts: Vec<SearchExpr>) -> SearchExpr {
+        if !self.is_corrected {
+            return self.value_term(name, test, None);
+        }
+        let member = SearchExpr::Member { name: field_name(name).into_owned(), test: test.clone() };
+        let places = joined([member].into_iter().chain(texts).collect(), SearchExpr::Any);
         // Each of those places has the name's last word, so that one quick search rules out most records.
         let word = name.rsplit(|next: char| next.is_ascii_punctuation()).find(|word| !word.is_empty());
-        let otherwise = SearchExpr::All(vec![text_term(word), joined(places, SearchExpr::Any)]);
-        self.value_term(name, ValueTest::AnyFits(parts), Some(otherwise))
+        self.value_term(name, ValueTest::Any(Box::new(test)), Some(SearchExpr::All(vec![text_term(word), places])))
     }
 
     fn comparison(&self, name: &str, op: CompareOp, value: &str) -> Option<SearchExpr> {
         let number = value.parse().ok().filter(|number: &f64| number.is_finite()).map(Quantity::Number);
         let with = number.or_else(|| quantity::nanoseconds(value).map(Quantity::Duration));
         let with = with.or_else(|| quantity::bytes(value).map(Quantity::Bytes));
-        with.map(|with| self.value_term(name, ValueTest::Compare(op, with), None)).or_else(|| levels(name, op, value))
+        with.map(|with| self.in_any_place(name, ValueTest::Compare(op, with), Vec::new()))
+            .or_else(|| levels(name, op, value))
     }
 }
 

@@ -5,7 +5,7 @@
 use millpond_base::limits::{QUERY_DEPTH_MAX, QUERY_TEXT_BYTES_MAX};
 
 pub use super::commands::Note;
-use super::commands::{COMMANDS, notes_of};
+use super::commands::{is_command, notes_of};
 use super::parse;
 use super::parser::{MESSAGE, first_word};
 use crate::ip::IpRange;
@@ -24,14 +24,17 @@ pub struct Rewrite {
     pub search: String,
     /// The parts that are not terms.
     pub notes: Vec<Note>,
+    /// Set if the search may as well be a sentence, so that the rewrite is only offered.
+    pub is_doubtful: bool,
 }
 
 /// Returns a warning if a search has another product's syntax.
 pub fn advice(text: &str) -> Option<String> {
-    let Rewrite { search, notes } = rewrite(text)?;
+    let Rewrite { search, notes, is_doubtful } = rewrite(text)?;
     let terms = (!search.is_empty()).then(|| format!("you may mean: {search}"));
     let parts = Vec::from_iter(notes.iter().map(Note::to_string).chain(terms));
-    Some(format!("a part of this search is another product's syntax, and was read as text; {}", parts.join("; ")))
+    let verb = if is_doubtful { "may be" } else { "is" };
+    Some(format!("a part of this search {verb} another product's syntax, and was read as text; {}", parts.join("; ")))
 }
 
 /// Returns a word outside quotes that is text here, but may have been meant as an operator.
@@ -43,39 +46,43 @@ pub fn doubtful_word(text: &str) -> Option<&str> {
 
 /// Returns `None` if the search needs no rewrite.
 pub fn rewrite(text: &str) -> Option<Rewrite> {
-    if text.len() > QUERY_TEXT_BYTES_MAX || is_sentence(text) {
+    if text.len() > QUERY_TEXT_BYTES_MAX || starts_with_time(text) {
         return None;
     }
+    (!is_sentence(text)).then(|| rewritten(text, false)).flatten().or_else(|| rewritten(text, true))
+}
+
+fn rewritten(text: &str, is_doubtful: bool) -> Option<Rewrite> {
     let is_splunk = text.split_whitespace().any(|word| word.starts_with("index=") || word.starts_with("sourcetype="));
     let binds_and = text.contains(" AND ") && first_word(text.trim_start().trim_start_matches("NOT "), 0).contains(':');
     let rest = text.strip_prefix("search ").filter(|rest| is_splunk || rest.contains(" OR ")).unwrap_or(text);
     let changes = text.len() - rest.len();
-    let mut rewriter = Rewriter { rest, is_splunk, binds_and, changes, ..Rewriter::default() };
+    let mut rewriter = Rewriter { rest, is_splunk, is_doubtful, binds_and, changes, ..Rewriter::default() };
     let mut terms = vec![rewriter.sequence(None)];
     while let Some(command) = rewriter.command() {
         terms.push(rewriter.after_command(command));
     }
     terms.retain(|terms| !terms.is_empty());
     let search = terms.join(" ");
-    (rewriter.changes > 0 && parse(&search).is_ok()).then_some(Rewrite { search, notes: rewriter.notes })
+    (rewriter.changes > 0 && parse(&search).is_ok()).then_some(Rewrite { search, notes: rewriter.notes, is_doubtful })
+}
+
+fn starts_with_time(text: &str) -> bool {
+    let is_time = |word: &str| {
+        !word.starts_with(|first: char| first.is_alphabetic() || first == '@') && word.matches(':').count() >= 2
+    };
+    text.split_whitespace().take(TIME_WORDS_MAX).any(is_time) && !text.contains(" TO ")
 }
 
 /// Returns true for a text that was probably copied from a log.
 fn is_sentence(text: &str) -> bool {
-    let is_time = |word: &str| {
-        !word.starts_with(|first: char| first.is_alphabetic() || first == '@') && word.matches(':').count() >= 2
-    };
-    if text.split_whitespace().take(TIME_WORDS_MAX).any(is_time) && !text.contains(" TO ") {
-        return true;
-    }
     let is_plain = |word: &str| {
         word.chars().all(char::is_alphanumeric) && !["and", "or", "not", "in", "to"].contains(&&*word.to_lowercase())
     };
     let unquoted = text.split('|').next().unwrap_or_default().split('"').step_by(2);
     let mut words = unquoted.map(|part| Vec::from_iter(part.split_whitespace().map(is_plain)));
     let excludes = text.split(" NOT ").skip(1).any(|after| !first_word(after, 0).chars().all(char::is_uppercase));
-    let has_command =
-        text.split('|').skip(1).any(|after| COMMANDS.split(' ').any(|it| it == first_word(after.trim_start(), 0)));
+    let has_command = text.split('|').skip(1).any(|after| is_command(first_word(after.trim_start(), 0)));
     !excludes
         && !has_command
         && words.any(|words| words.windows(SENTENCE_WORDS_MIN).any(|words| words.iter().all(|is_plain| *is_plain)))
@@ -112,6 +119,9 @@ struct Rewriter<'a> {
     rest: &'a str,
     /// Whether any word after `|` is a command.
     is_splunk: bool,
+    /// Whether `not` is an operator also where a sentence could have it.
+    is_doubtful: bool,
+    is_in_where: bool,
     /// Whether `AND` binds tighter than `OR`, as in Kibana and in Splunk's `where`.
     binds_and: bool,
     /// What was left to read after the last keyword, and whether a term has had a name.
@@ -146,7 +156,7 @@ impl<'a> Rewriter<'a> {
         let rest = self.rest.trim_start().strip_prefix('|').filter(|_| self.open == 0)?.trim_start();
         let (name, after) = rest.split_at(rest.find(char::is_whitespace).unwrap_or(rest.len()));
         let is_unlisted = self.is_splunk && !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase());
-        (is_unlisted || COMMANDS.split(' ').any(|known| known == name)).then_some((name, after))
+        (is_unlisted || is_command(name)).then_some((name, after))
     }
 
     fn command(&mut self) -> Option<&'a str> {
@@ -159,7 +169,8 @@ impl<'a> Rewriter<'a> {
     fn after_command(&mut self, command: &str) -> String {
         let has_all_records = self.notes.iter().all(|note| matches!(note, Note::TimeRange(_) | Note::Since(_)));
         if ["search", "where"].contains(&command) && has_all_records {
-            self.binds_and = command == "where";
+            self.is_in_where = command == "where";
+            self.binds_and = self.is_in_where;
             return self.sequence(None);
         }
         let start = self.rest;
@@ -276,7 +287,8 @@ impl<'a> Rewriter<'a> {
                 .is_some_and(|third| third.starts_with([':', '=', '<', '>', '!']) || third.eq_ignore_ascii_case("in"));
             let is_placed =
                 self.after_keyword == self.rest.len() || self.has_name && first == "NOT" && second != "FOUND";
-            (!is_text || is_placed || has_operator || first.contains('(')).then_some(())?;
+            let may_exclude = self.is_doubtful && !second.eq_ignore_ascii_case("found");
+            (!is_text || is_placed || has_operator || may_exclude || first.contains('(')).then_some(())?;
             self.keyword(&["NOT", "not"])?;
             self.changes += 1;
         }
@@ -353,11 +365,32 @@ impl<'a> Rewriter<'a> {
             self.rest = inside.split_once(']').map_or("", |(_, after)| after);
             return self.note(Note::Unsupported("[ subsearch ]".to_owned()));
         }
+        if let Some(term) = self.is_in_where.then(|| self.function()).flatten() {
+            return term;
+        }
         let word = self.word();
-        if has_inner_wildcard(word) {
+        // At the end of a word, `?` is more likely punctuation.
+        if has_wildcard(word) && !word.ends_with('?') {
             return self.changed(format!("~\"(?i){}\"", word.replace('?', ".")));
         }
         self.without_suffix(word).to_owned()
+    }
+
+    /// Reads a call of one of Splunk's functions.
+    fn function(&mut self) -> Option<String> {
+        let (name, inside) = self.rest.split_once('(')?;
+        name.chars().all(|next| next.is_ascii_alphabetic()).then_some(())?;
+        let mut depth = 1;
+        let end = inside.find(|next| {
+            depth += i32::from(next == '(') - i32::from(next == ')');
+            depth == 0
+        })?;
+        self.rest = &inside[end + 1..];
+        Some(match name {
+            "isnotnull" => self.changed(format!("{}:*", inside[..end].trim())),
+            "isnull" => self.changed(format!("-{}:*", inside[..end].trim())),
+            _ => self.note(Note::Unsupported(format!("{name}()"))),
+        })
     }
 
     /// Removes Lucene's marks for a fuzzy search and for a boost.
@@ -489,7 +522,7 @@ impl<'a> Rewriter<'a> {
             ":" | "=" | "!=" if value.contains('/') && IpRange::new(&value).is_ok() => {
                 self.changed(format!("{name}:ip({value})"))
             }
-            ":" if !is_quoted && has_inner_wildcard(&value) => {
+            ":" if !is_quoted && has_wildcard(&value) => {
                 self.changed(format!("{name}:~\"(?i)\\b{}\\b\"", value.replace('?', ".")))
             }
             // Kibana looks for words in a message. That matters for a number, which is often a part of another.
@@ -510,11 +543,9 @@ impl<'a> Rewriter<'a> {
     }
 }
 
-/// Returns true for a word in which Lucene's `?` stands for a letter. At the end, it is more likely punctuation.
-fn has_inner_wildcard(word: &str) -> bool {
-    word.trim_matches('?').len() == word.len()
-        && word.contains('?')
-        && word.chars().all(|it| it == '?' || it.is_ascii_alphanumeric())
+/// Returns true for a word in which Lucene's `?` stands for a letter.
+fn has_wildcard(word: &str) -> bool {
+    !word.starts_with('?') && word.contains('?') && word.chars().all(|it| it == '?' || it.is_ascii_alphanumeric())
 }
 
 /// Returns the term for a value that may have wildcards and any other characters.
@@ -559,23 +590,39 @@ mod tests {
             ("a:1 NOT DEBUG and not warm", "a:1 -DEBUG -warm"),
             ("payment gateway error NOT Timeout", "payment gateway error -Timeout"),
             ("one two three | where a=1 OR b=2 AND c=3", "one two three a=1 OR (b=2 c=3)"),
+            ("NOT s:50? | where isnull(a) isnotnull(b)", r#"-s:~"(?i)\b50.\b" -a:* b:*"#),
             ("search a OR b latest=now", "a OR b"),
             ("kiba?a message:500", r#"~"(?i)kiba.a" message:~"\b500\b""#),
             (r"path:a\/b | where n>1", "path:a/b n>1"),
         ] {
-            assert_eq!(rewrite(text), Some(Rewrite { search: expected.to_owned(), notes: Vec::new() }), "{text}");
+            assert_eq!(rewrite(text), Some(Rewrite { search: expected.to_owned(), ..Rewrite::default() }), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_may_be_a_sentence_gets_a_doubtful_rewrite() {
+        for (text, expected) in [
+            ("level:error not timeout", "level:error -timeout"),
+            ("ERROR NOT TIMEOUT", "ERROR -TIMEOUT"),
+            ("request completed successfully status >= 500", "request completed successfully status:>=500"),
+            ("disk full error or timeout", "(disk full error) OR timeout"),
+        ] {
+            assert_eq!(
+                rewrite(text),
+                Some(Rewrite { search: expected.to_owned(), notes: Vec::new(), is_doubtful: true })
+            );
         }
     }
 
     #[test]
     fn what_is_not_a_term_is_named() {
-        let Rewrite { search, notes } =
+        let Rewrite { search, notes, .. } =
             rewrite("eror~2 earliest=-1h | stats count, dc(user) as users by a, b | sort -count | head 5").unwrap();
         let stats = Note::Stats { measures: "count,distinct(user)".to_owned(), by: "a,b".to_owned() };
         let unsupported = |what: &str| Note::Unsupported(what.to_owned());
         let (range, sort) = (Note::Since("1h".to_owned()), Note::Sort { by: "count".to_owned(), ascending: false });
         assert_eq!((&*search, notes), ("eror", vec![unsupported("~2"), range, stats, sort, Note::Head(5)]));
-        let Rewrite { search, notes } = rewrite(r#"index=a "b c"~5 NOT [search d] | mvexpand e"#).unwrap();
+        let Rewrite { search, notes, .. } = rewrite(r#"index=a "b c"~5 NOT [search d] | mvexpand e"#).unwrap();
         assert_eq!(
             (&*search, notes),
             (r#"index=a "b c""#, ["~5", "[ subsearch ]", "| mvexpand"].map(unsupported).into())
@@ -588,6 +635,8 @@ mod tests {
                 Note::Sort { by: "distinct(u)".to_owned(), ascending: false },
             ]
         );
+        let notes = rewrite(r#"a | where NOT like(b, "c%") | stats count, sparkline by d"#).unwrap().notes;
+        assert_eq!(notes, ["like()", "| stats"].map(unsupported));
         let top = Note::Stats { measures: "count".to_owned(), by: "uri".to_owned() };
         assert_eq!(rewrite("a | top limit=3 uri").unwrap().notes, [top, Note::Head(3)]);
         assert_eq!(
@@ -603,11 +652,10 @@ mod tests {
     }
 
     #[test]
-    fn our_own_syntax_and_sentences_need_no_rewrite() {
+    fn our_own_syntax_and_log_lines_need_no_rewrite() {
         for text in [
             r#"a OR b AND -c "d or e" -(f g) status:(502 OR 504) n:[1 TO 9] took>1s route:/api/ message:*a*"#,
             r#"a:~"x or y" ~"a and b" ip:ip(10.0.0.0/8) message:="ok" @pattern:"<_> or <#>""#,
-            "error: could not open or read the file",
             "404 NOT FOUND",
             "status:404 NOT FOUND",
             "a:1 AND (b:2 OR b:3) why?",

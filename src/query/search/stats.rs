@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::measure::{Measure, aggregate, filter, unaliased};
 use super::page::csv_row;
-use crate::ast::{AggregateOp, LabelMatchOp, LogExpr, PipelineStage};
+use super::parser::MESSAGE;
+use crate::ast::{AggregateOp, LabelAssignmentValue, LabelFormat, LabelMatchOp, LogExpr, PipelineStage};
 use crate::error::QueryError;
 use crate::evaluate::Series;
 use crate::merge::{QueryResult, ResultData};
@@ -133,6 +134,10 @@ impl StatsPlan {
         }) && (!by.is_empty() || measures != [Measure::Count])
         {
             logs.stages.push(PipelineStage::Extract);
+        }
+        if by.iter().any(|name| name == MESSAGE) {
+            let source = LabelAssignmentValue::Template("{{ or .message __line__ }}".to_owned());
+            logs.stages.push(PipelineStage::LabelFormat(vec![LabelFormat { label: MESSAGE.to_owned(), source }]));
         }
         let mut plan = Self {
             logs,

@@ -30,7 +30,8 @@ fn shown(expr: &SearchExpr) -> String {
 
 fn shown_test(test: &ValueTest) -> String {
     match test {
-        ValueTest::Fits(parts) | ValueTest::AnyFits(parts) => format!("~{}", parts.join("…")),
+        ValueTest::Any(test) => shown_test(test),
+        ValueTest::Fits(parts) => format!("~{}", parts.join("…")),
         ValueTest::OneOf(values) => format!("={}", values.join(",")),
         ValueTest::Compare(op, with) => format!("{}{with:?}", op.as_str()),
         ValueTest::Regex(pattern) => format!("/{pattern}/"),
@@ -49,7 +50,7 @@ fn assert_parses(cases: &[(&str, &str)]) {
 fn a_stored_search_keeps_its_meaning_where_a_new_one_is_corrected() {
     for (text, stored, new) in [
         ("503 *503* timeout", "(<503> <503> <timeout>)", "([503] <503> <timeout>)"),
-        ("n>=5", "(n>=Number(5.0) or <n>=5>)", "(n>=Number(5.0) or [n>=5])"),
+        ("n>=5", "(n>=Number(5.0) or <n>=5>)", "(n>=Number(5.0)|(<n> member n) or [n>=5])"),
         ("a.b:1", "a_b~1|<a.b:1>", "a_b~1|(<b> (member a_b or [a.b:1] or [a.b=1]))"),
         ("message:=ok", "message=ok", "message=ok|line=ok"),
         (
@@ -59,7 +60,7 @@ fn a_stored_search_keeps_its_meaning_where_a_new_one_is_corrected() {
         ),
         (r#"~"a""#, r#"<~"a">"#, "line/a/"),
         (r#"a:~"\<""#, r#"a~~"\<"|<a:~"\<">"#, "a/</"),
-        ("a:ip(10.0.0.0/8)", "a~ip(10.0.0.0/8)|<a:ip(10.0.0.0/8)>", "a in V4(10.0.0.0, 10.255.255.255)"),
+        ("a:ip(10.0.0.0/8)", "a~ip(10.0.0.0/8)|<a:ip(10.0.0.0/8)>", "a in V4(10.0.0.0, 10.255.255.255)|(<a> member a)"),
     ] {
         assert_parses(&[(text, stored)]);
         assert_eq!(shown(&parse(text).unwrap()), new);
@@ -72,8 +73,8 @@ fn older_nodes_get_no_term_that_they_would_misread() {
         [check_for_older_nodes, check_delete_for_older_nodes].map(|check| check(&log_query(text).unwrap()).is_ok())
     };
     assert_eq!(
-        ["user:=42 timeout", "user=42", "-tags:a", "/a/b", r#"-(a:~"b")"#].map(checks),
-        [[true, true], [true, false], [true, false], [true, false], [false, false]]
+        ["level:error timeout", "user:=42", "user=42", "-tags:a", "/a/b", r#"-(a:~"b")"#].map(checks),
+        [[true, true], [true, false], [true, false], [true, false], [true, false], [false, false]]
     );
 }
 

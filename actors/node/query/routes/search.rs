@@ -37,7 +37,8 @@ pub(super) fn routes(admission: QueryAdmission) -> Routes {
 async fn parse(_: QueryAdmission, request: Request) -> Result<Response, RequestError> {
     let params = RequestParams::from_request(request).await?;
     let text = params.get("q").unwrap_or("");
-    let rewrite = search::rewrite::rewrite(text).map(|it| json!({"search": it.search, "notes": it.notes}));
+    let rewrite = search::rewrite::rewrite(text)
+        .map(|it| json!({"search": it.search, "notes": it.notes, "doubtful": it.is_doubtful}));
     let terms = search::required_terms(text);
     let terms = if rewrite.is_some() { terms.unwrap_or_default() } else { terms? };
     Ok(json(StatusCode::OK, &json!({"terms": terms, "rewrite": rewrite})))

@@ -358,9 +358,9 @@ fn of_search(expr: &SearchExpr, into: &mut Vec<String>) {
         SearchExpr::Pair(_) => ("pair", &[]),
         SearchExpr::Line(_) | SearchExpr::Member { .. } => ("line", &[]),
         SearchExpr::Pattern(_) => ("pattern", &[]),
-        SearchExpr::Value { test, .. } => match test {
-            ValueTest::Fits(parts) | ValueTest::AnyFits(parts) if parts.len() > 1 => ("value wildcard", &[]),
-            ValueTest::Fits(_) | ValueTest::AnyFits(_) => ("value", &[]),
+        SearchExpr::Value { test, .. } => match if let ValueTest::Any(test) = test { test } else { test } {
+            ValueTest::Fits(parts) if parts.len() > 1 => ("value wildcard", &[]),
+            ValueTest::Fits(_) | ValueTest::Any(_) => ("value", &[]),
             ValueTest::Regex(_) => ("regex", &[]),
             ValueTest::Address(_) => ("address", &[]),
             ValueTest::OneOf(_) => ("value exactly", &[]),

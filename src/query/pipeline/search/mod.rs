@@ -5,7 +5,7 @@ mod value;
 
 use memchr::memmem::Finder;
 use millpond_base::deletion::Dialect;
-use millpond_base::label::{Labels, Spelling};
+use millpond_base::label::{Labels, Spelling, label_name};
 use millpond_block::long_ids::LongIdKeys;
 use millpond_block::records::RecordReader;
 use millpond_block::selection::RowSelection;
@@ -19,8 +19,8 @@ use super::layout::LayoutCache;
 use crate::ast::PipelineStage;
 use crate::error::QueryError;
 use crate::overview::word_pattern::WordPattern;
-use crate::search::matching::{has_member, plain_runs};
-use crate::search::{SearchExpr, fold_case, parse_in};
+use crate::search::matching::{has_listed_pair, has_member, plain_runs};
+use crate::search::{SearchExpr, parse_in};
 use text::{Edges, TextTerm};
 use value::{CompiledTest, ValueTerm};
 
@@ -39,7 +39,7 @@ enum Term {
     Text(Box<TextTerm>),
     Pattern(Box<WordPattern>),
     Line(Box<CompiledTest>),
-    Member(String, Vec<String>),
+    Member(String, Box<CompiledTest>),
     Value(Box<ValueTerm>),
 }
 
@@ -120,12 +120,11 @@ impl Term {
                 text(&[pair.trim_end_matches('*').to_owned()], Edges::OfPair { is_prefix: pair.ends_with('*') })
             }
             SearchExpr::Line(test) => Self::Line(Box::new(CompiledTest::new(test)?)),
-            SearchExpr::Member { name, parts } => {
-                Self::Member(name, parts.iter().map(|part| fold_case(part)).collect())
-            }
+            SearchExpr::Member { name, test } => Self::Member(name, Box::new(CompiledTest::new(test)?)),
             SearchExpr::Pattern(text) => Self::Pattern(Box::new(WordPattern::new(&text, spelling))),
             SearchExpr::Value { name, test, otherwise } => {
                 let otherwise = otherwise.map(|expr| compile(*expr)).transpose()?;
+                names.extend((!name.is_ascii()).then(|| label_name(&name).into_owned()));
                 names.extend([name.as_str()].into_iter().chain(unextracted(&name)).map(str::to_owned));
                 Self::Value(Box::new(ValueTerm::new(name, test, otherwise)?))
             }
@@ -163,12 +162,19 @@ impl Term {
                 retain_lines(chunk.records, rows, |line| pattern.fits(line))?;
             }
             Self::Line(test) => retain_lines(chunk.records, rows, |line| !line.is_empty() && test.passes(line))?,
-            Self::Member(name, parts) => {
-                let longest = parts.iter().flat_map(|part| plain_runs(part)).max_by_key(|run| run.len());
+            Self::Member(name, test) => {
+                let longest = test.parts().iter().flat_map(|part| plain_runs(part)).max_by_key(|run| run.len());
                 let needle = SearchStrings::in_any_case(longest.unwrap_or_default().as_bytes());
                 needle.iter().try_for_each(|needle| chunk.records.retain_any(needle, rows))?;
-                chunk.records.retain(&Finder::new("["), true, rows)?;
-                retain_lines(chunk.records, rows, |line| is_json(line.as_bytes()) && has_member(line, name, parts))?;
+                let passes = |value: &str| test.passes(value);
+                let has = |line: &str| {
+                    if is_json(line.as_bytes()) {
+                        has_member(line, name, &passes)
+                    } else {
+                        has_listed_pair(line, name, &passes)
+                    }
+                };
+                retain_lines(chunk.records, rows, has)?;
             }
             Self::Value(value) => value.retain(chunk, rows)?,
         }

@@ -4,6 +4,7 @@
 use millpond_base::label::{Labels, label_name};
 use millpond_block::ids::IdBloomKeys;
 use millpond_block::long_ids::LongIdKeys;
+use millpond_block::records::RecordReader;
 use millpond_block::selection::RowSelection;
 use millpond_block::value_keys::{ValueKey, fold_case};
 use millpond_block::{BlockError, SearchStrings, ValueMapper};
@@ -12,17 +13,17 @@ use regex_automata::meta::Regex;
 use super::{SearchedChunk, Term, remove};
 use crate::error::QueryError;
 use crate::filters::line_regex;
-use crate::pipeline::fields::{is_key_of, unextracted};
+use crate::pipeline::fields::{is_key_of, is_numbered, unextracted};
 use crate::pipeline::labels::{LabelTest, Verdict};
 use crate::pipeline::projection::{ParsedLabels, Projection};
 use crate::pipeline::{ChunkFilters, StructuredParser};
 use crate::search::ast::{Quantity, ValueTest};
-use crate::search::matching::{any_fits, fits};
+use crate::search::matching::{any_passes, fits};
 
 pub(super) enum CompiledTest {
     /// The parts between the wildcards, with their case folded.
     Fits(Vec<String>),
-    AnyFits(Vec<String>),
+    Any(Box<Self>),
     OneOf(Vec<String>),
     Regex(Regex),
     Compare(LabelTest),
@@ -48,7 +49,7 @@ impl CompiledTest {
         let folded = |parts: Vec<String>| parts.iter().map(|part| fold_case(part)).collect();
         Ok(match test {
             ValueTest::Fits(parts) => Self::Fits(folded(parts)),
-            ValueTest::AnyFits(parts) => Self::AnyFits(folded(parts)),
+            ValueTest::Any(test) => Self::Any(Box::new(Self::new(*test)?)),
             ValueTest::OneOf(values) => Self::OneOf(values),
             ValueTest::Regex(pattern) => Self::Regex(line_regex(&pattern)?),
             ValueTest::Address(range) => Self::Compare(LabelTest::Ip { negative: false, range }),
@@ -61,11 +62,38 @@ impl CompiledTest {
     pub(super) fn passes(&self, value: &str) -> bool {
         match self {
             Self::Fits(parts) => fits(value, parts),
-            Self::AnyFits(parts) => any_fits(value, parts),
+            Self::Any(test) => any_passes(value, &|value| test.passes(value)),
             Self::Regex(regex) => regex.is_match(value),
             Self::OneOf(values) => values.iter().any(|wanted| wanted == value),
             Self::Compare(test) => test.verdict(value) == Verdict::Passes,
         }
+    }
+
+    /// Returns the parts that a passing value has in order.
+    pub(super) fn parts(&self) -> &[String] {
+        match self {
+            Self::Fits(parts) => parts,
+            Self::Any(test) => test.parts(),
+            Self::OneOf(_) | Self::Regex(_) | Self::Compare(_) => &[],
+        }
+    }
+
+    fn passes_all(&self) -> bool {
+        self.parts().len() > 1 && self.parts().iter().all(String::is_empty)
+    }
+
+    fn retain_by_field(
+        &self,
+        records: &RecordReader,
+        is_wanted: &dyn Fn(&str) -> bool,
+        rows: &mut RowSelection,
+    ) -> Result<(), BlockError> {
+        if rows.is_empty() || !records.has_field(is_wanted)? {
+            rows.clear();
+            return Ok(());
+        }
+        let mut mapper = TestMapper { test: self, exceptions: None };
+        retain_passing(rows, |list, verdicts| records.map_field(list, is_wanted, &mut mapper, verdicts))
     }
 }
 
@@ -79,7 +107,9 @@ impl ValueTerm {
                 (keys(values), if let [value] = &values[..] { value.clone() } else { String::new() })
             }
             // The filter of values does not know the elements of an array.
-            ValueTest::AnyFits(parts) => (None, parts.join(" ")),
+            ValueTest::Any(test) => {
+                (None, if let ValueTest::Fits(parts) = &**test { parts.join(" ") } else { String::new() })
+            }
             ValueTest::Compare(..) | ValueTest::Regex(_) | ValueTest::Address(_) => (None, String::new()),
         };
         // An underscore may stand for any character or join nested keys, and JSON may spell the rest with escapes.
@@ -136,22 +166,66 @@ impl ValueTerm {
             missing = missing.without(&labelled.without(&undecided));
         }
         self.decide_by_name(&self.name, chunk, rows, &mut missing)?;
-        if let Some(name) = self.ascii_name.as_ref().filter(|_| !missing.is_empty()) {
-            let mut mapper = TestMapper { test: &self.test, exceptions: None };
-            decide(rows, &mut missing, |list, verdicts| {
-                records.map_field(list, &|field| field == name, &mut mapper, verdicts)?;
-                let mut verdicts = verdicts.iter_mut();
-                for (stream, run) in records.by_stream(&RowSelection::of_rows(list)) {
-                    let of_label =
-                        records.streams()[stream as usize].labels.get(name).and_then(|value| mapper.text(value));
-                    verdicts.by_ref().take(run.len()).for_each(|verdict| *verdict = of_label.or(*verdict));
-                }
-                Ok(())
-            })?;
+        if let Some(name) = &self.ascii_name {
+            remove(&mut missing, |hits| self.retain_by_number(name, chunk, hits))?;
+            remove(&mut missing, |hits| self.retain_by_ascii_name(name, chunk, hits))?;
         }
         self.otherwise.iter().try_for_each(|term| remove(&mut missing, |hits| term.retain(chunk, hits)))?;
         *rows = rows.without(&missing);
         Ok(())
+    }
+
+    /// Keeps the rows in which 0.2.0 has numbered the name, because another field has the same ASCII name.
+    fn retain_by_number(
+        &self,
+        ascii: &str,
+        chunk: &mut SearchedChunk<'_>,
+        rows: &mut RowSelection,
+    ) -> Result<(), BlockError> {
+        self.test.retain_by_field(chunk.records, &|field| is_numbered(field, &self.name), rows)?;
+        CompiledTest::Fits(vec![String::new(); 2]).retain_by_field(
+            chunk.records,
+            &|field| is_key_of(field, ascii),
+            rows,
+        )
+    }
+
+    /// Keeps the rows with a passing label or field under the ASCII name, unless another name of the record may have given it that value.
+    fn retain_by_ascii_name(
+        &self,
+        ascii: &str,
+        chunk: &mut SearchedChunk<'_>,
+        rows: &mut RowSelection,
+    ) -> Result<(), BlockError> {
+        // `__` may have been any name of two characters, so only its value can tell.
+        if self.test.passes_all() && ascii.bytes().all(|byte| !byte.is_ascii_alphabetic()) {
+            rows.clear();
+            return Ok(());
+        }
+        let records = chunk.records;
+        let has_label =
+            |stream: u32| records.streams()[stream as usize].labels.get(ascii).is_some_and(|it| self.test.passes(it));
+        let mut others: RowSelection =
+            records.by_stream(rows).filter(|(stream, _)| !has_label(*stream)).map(|(_, run)| run).collect();
+        remove(&mut others, |hits| self.test.retain_by_field(records, &|field| field == ascii, hits))?;
+        *rows = rows.without(&others);
+        remove(rows, |hits| {
+            self.test.retain_by_field(records, &|field| field != ascii && is_key_of(field, ascii), hits)
+        })?;
+        remove(rows, |hits| retain_passing(hits, |list, verdicts| self.map_keys(ascii, chunk, list, verdicts)))
+    }
+
+    fn map_keys(
+        &self,
+        name: &str,
+        chunk: &mut SearchedChunk<'_>,
+        list: &[u32],
+        verdicts: &mut [Option<bool>],
+    ) -> Result<(), BlockError> {
+        let projection = Projection { parser: StructuredParser::Keys(chunk.parser), names: chunk.names };
+        // The limits on a record's labels do not apply, because a search sets none.
+        let keys = ParsedLabels::new(&projection, chunk.records, list, chunk.layouts, &mut |_, _| {})?;
+        keys.map(name, list, &mut TestMapper { test: &self.test, exceptions: None }, verdicts)
     }
 
     /// Like [`decide`], by the field of this name, or else by the key in the line.
@@ -185,12 +259,7 @@ impl ValueTerm {
             return Ok(());
         }
         let mut undecided = mentioning.clone();
-        decide(rows, &mut undecided, |list, verdicts| {
-            let projection = Projection { parser: StructuredParser::Keys(chunk.parser), names: chunk.names };
-            // The limits on a record's labels do not apply, because a search sets none.
-            let keys = ParsedLabels::new(&projection, chunk.records, list, chunk.layouts, &mut |_, _| {})?;
-            keys.map(name, list, &mut TestMapper { test: &self.test, exceptions: None }, verdicts)
-        })?;
+        decide(rows, &mut undecided, |list, verdicts| self.map_keys(name, chunk, list, verdicts))?;
         *missing = missing.without(&mentioning.without(&undecided));
         Ok(())
     }
@@ -213,6 +282,17 @@ fn decide(
     Ok(())
 }
 
+/// Keeps the rows that have a value, and pass.
+fn retain_passing(
+    rows: &mut RowSelection,
+    map: impl FnOnce(&[u32], &mut Vec<Option<bool>>) -> Result<(), BlockError>,
+) -> Result<(), BlockError> {
+    let mut missing = rows.clone();
+    decide(rows, &mut missing, map)?;
+    *rows = rows.without(&missing);
+    Ok(())
+}
+
 /// Maps a value to whether it passes, or to `None` if it is empty.
 struct TestMapper<'a> {
     test: &'a CompiledTest,
@@ -229,7 +309,8 @@ impl ValueMapper for TestMapper<'_> {
 
     #[inline]
     fn number(&mut self, value: f64) -> Option<Option<bool>> {
-        let CompiledTest::Compare(LabelTest::Number(op, with)) = self.test else { return None };
+        let test = if let CompiledTest::Any(test) = self.test { test } else { self.test };
+        let CompiledTest::Compare(LabelTest::Number(op, with)) = test else { return None };
         Some(Some(op.evaluate(&value, with)))
     }
 
