@@ -164,6 +164,19 @@ async fn tables_and_charts_fit_the_terminal_width() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_result_names_its_range_and_its_cause() {
+    let world = with_odd_records().await;
+    for (search, cause) in [
+        ("host:web-1 refused", "no record matches `refused`"),
+        ("regoin:eu*", "no record has the name `regoin`; the nearest is `region`"),
+        ("host:web-1 level:warn", "no record matches all terms together"),
+    ] {
+        let text = terminal_output(200, &[], &["search", search, "--node", &world.url(1)]);
+        assert!(text.starts_with("nothing found from 20") && text.trim_end().ends_with(cause), "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn log_text_is_escaped_and_columns_align_with_wide_characters() {
     let world = with_odd_records().await;
     let url = world.url(1);

@@ -46,9 +46,13 @@ impl OutputTerminal {
         self.width().or_else(from_env).unwrap_or(DEFAULT_SIZE.0)
     }
 
-    /// Prints "nothing found" if both standard output and standard error are terminals.
+    /// Returns true if both standard output and standard error are terminals.
+    pub(crate) fn is_watched(&self) -> bool {
+        self.size.is_some() && io::stderr().is_terminal()
+    }
+
     pub(crate) fn report_empty_result(&self) {
-        if self.size.is_some() && io::stderr().is_terminal() {
+        if self.is_watched() {
             eprintln!("nothing found");
         }
     }

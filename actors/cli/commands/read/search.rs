@@ -83,15 +83,14 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 async fn search_and_print(args: &Args, filter: RecordFilter) -> Result<bool> {
     let range = args.range.bounds().unwrap_or_else(|error| error.exit());
     let output = args.output.unwrap_or(if args.json { RecordOutput::Ndjson } else { RecordOutput::Lines });
+    args.records.check(output, &filter).unwrap_or_else(|error| error.exit());
+    let mut client = QueryClient::new(&args.nodes)?.with_stale(args.records.stale);
     if args.summary.is_requested() {
-        let mut client = QueryClient::new(&args.nodes)?.with_stale(args.records.stale);
         return args.summary.print(&mut client, &filter, range, &args.records, args.json).await;
     }
-    args.records.check(output, &filter).unwrap_or_else(|error| error.exit());
     if matches!(output, RecordOutput::Ndjson | RecordOutput::Csv | RecordOutput::Text) {
         filter.advise();
     }
-    let mut client = QueryClient::new(&args.nodes)?.with_stale(args.records.stale);
     let request = args.records.request(filter, range, output);
     if args.explain {
         return explain(&mut client, request, &args.records).await;

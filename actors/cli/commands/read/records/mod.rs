@@ -2,6 +2,7 @@
 
 mod args;
 mod context;
+mod empty;
 mod export;
 mod format;
 mod pages;
@@ -62,7 +63,7 @@ pub(crate) async fn print(
     let mut out = screen.open(!args.no_pager);
     let mut formatter = RecordFormatter::new(screen.paint, args.raw, args.fields.clone());
     let context = args.context().map(|options| ContextPrinter::new(options, &request));
-    let (mut pages, mut printed) = (Pages::new(request), 0);
+    let (mut pages, mut printed) = (Pages::new(request.clone()), 0);
     let outcome = match (output.export_format(), context) {
         (Some(format), _) => export::export(client, &mut pages, format, args, &mut out, &mut printed).await,
         (None, _) if output == RecordOutput::LokiJson => {
@@ -88,8 +89,8 @@ pub(crate) async fn print(
     report_partial(pages.warnings());
     if pages.is_cut() {
         report_cut(printed, args.direction, "more match");
-    } else if printed == 0 {
-        screen.report_empty_result();
+    } else if printed == 0 && screen.is_watched() {
+        eprintln!("{}", screen.paint.sanitize(&empty::describe(client, &request).await));
     }
     Ok(printed > 0)
 }
