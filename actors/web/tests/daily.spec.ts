@@ -116,7 +116,7 @@ test("a search that another user has saved opens with its columns, and recent on
   browser,
 }) => {
   const author = await browser.newPage();
-  await author.goto(search(nodes, { columns: "took" }));
+  await author.goto(search(nodes, { columns: "took", tenant: "fake" }));
   await query(author).fill("route:/报表");
   await author.keyboard.press("Enter");
   await button(author, "Saved").click();
@@ -131,6 +131,7 @@ test("a search that another user has saved opens with its columns, and recent on
   await expectAccessible(page);
   await user.click(link(page, "慢报表 <b>"));
   await expect(page.locator(".line i[title=took]")).toHaveCount(10);
+  await expect(page.locator("input.tenant")).toHaveValue("fake");
   await button(page, "Saved").click();
   await button(page, "Delete").click();
   await button(page, "Delete for everyone").click();
@@ -160,4 +161,29 @@ test("a result is refreshed at the chosen interval", async ({ page }) => {
   await page.getByLabel("Refresh").selectOption("10s");
   await nodes.push({ service_name: "db" }, [[now(), "newcomer"]]);
   await expect(lines(page)).toHaveText(["newcomer"]);
+});
+
+test("what may be a sentence is searched literally, and its rewrite is offered", async ({ page }) => {
+  const user = await arrive(page, nodes);
+  await user.enter("service:db error not timeout");
+  await expect(page.getByText("This search was read literally")).toContainText("service:db error -timeout");
+  await user.click(link(page, "Search for what it means in Kibana or Splunk"));
+  await expect(lines(page)).toHaveText(["level=error disk full", "Error: refused"]);
+});
+
+test("a chart has the names that are fields in one service and keys in another, and counts what it cannot read", async ({
+  page,
+}) => {
+  const ago = (seconds: number) => now() - BigInt(seconds) * SECOND;
+  const burst = (seconds: number) =>
+    Array.from({ length: 600 }, (_, at): Entry => [
+      ago(seconds) + BigInt(at),
+      "req",
+      { lat: at % 5 ? "10ms" : "-", path: "/fast" },
+    ]);
+  await nodes.push({ service_name: "fa" }, [...burst(900), ...burst(300)]);
+  await nodes.push({ service_name: "fb" }, [[ago(600), '{"lat":"9s","path":"/slow"}']]);
+  await page.goto(search(nodes, { q: "service:fa OR service:fb", show: "chart", by: "path", of: "lat", fn: "max" }));
+  await expect(page.locator("tbody tr")).toContainText(["/slow", "/fast"]);
+  await expect(region(page, "Chart")).toContainText("may leave out 240 lines");
 });

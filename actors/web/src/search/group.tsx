@@ -2,7 +2,7 @@
 
 import { useEffect } from "preact/hooks";
 import { address, go, Link } from "../address";
-import { number } from "../format";
+import { number, pluralize } from "../format";
 import { useStore } from "../store";
 import { copy, ErrorMessage } from "../ui/notice";
 import { useRequest } from "../ui/request";
@@ -50,7 +50,7 @@ function Result({ search, catalog, grouping }: { search: SearchRequest; catalog:
   );
   if (errorText) return <ErrorMessage why={`Cannot load the chart: ${errorText}`} />;
   if (!value) return <p class="empty">Searching…</p>;
-  const { slots, step, series, unit, metric, cut } = value;
+  const { slots, step, series, unit, unread, metric, cut } = value;
   const logql = metric(` [${formatStep(step)}]`);
   const linesBehind = (one?: NamedSeries, slot?: Range) => {
     const { plain } = search;
@@ -71,6 +71,11 @@ function Result({ search, catalog, grouping }: { search: SearchRequest; catalog:
             `, for the ${cut.values.length} ${of ? "highest" : "most frequent"} of ${cut.exact ? "" : "at least "}${number(cut.distinct)} values`}
         </span>
       </div>
+      {series.length > 0 && unread > 0 && (
+        <p class="bar warn">
+          The chart may leave out {pluralize(unread, "line")} whose {brief(of)} has another unit or is not a number.
+        </p>
+      )}
       {series.length > 0 ? (
         <SeriesChart
           slots={slots}

@@ -39,9 +39,10 @@ export async function fetchCatalog(search: SearchRequest, signal: AbortSignal): 
   return { ...(await countFields(search, { keys: keysOf(search, lines), limit: COLOURS }, signal)), lines };
 }
 
-/** Parsing is slow, so it is left out if the name is known only as a label or a field. */
-const isKey = ({ fields, lines }: Catalog, name: string) =>
-  lines.some(({ keys }) => Object.hasOwn(keys, name)) || !fields.some((field) => field.name === name);
+/** Parsing is slow, so it is left out if every record has the name as a label or a field. */
+const isKey = ({ fields, lines, records }: Catalog, name: string) =>
+  lines.some(({ keys }) => Object.hasOwn(keys, name)) ||
+  !fields.some((field) => field.name === name && field.records === records);
 
 function metricOf(query: string, { by, of, fn }: Grouping, unit: Unit): Metric {
   const summed = (inner: string) => (by ? `sum by (${by}) (${inner})` : `sum(${inner})`);
@@ -60,12 +61,14 @@ export async function evaluateGrouping(
 ) {
   const { by, of } = grouping;
   const { range } = search;
-  const known = (name: string) => catalog.fields.find((field) => field.name === name);
+  const known = (name: string) => catalog.fields.find((it) => it.name === name && it.records === catalog.records);
   const count = async (query: string, name: string) =>
     (await countFields(searchOf(query, range), { names: name, limit: COLOURS }, signal)).fields[0];
 
   let query = [by, of].some((name) => name && isKey(catalog, name)) ? withKeys(search.query) : search.query;
-  const unit = (of && (known(of) ?? (await count(search.query, of)))?.numbers?.unit) || "number";
+  const measured = of ? (known(of)?.numbers ? known(of) : await count(search.query, of)) : undefined;
+  const unit = measured?.numbers?.unit ?? "number";
+  const unread = (measured?.records ?? 0) - (measured?.numbers?.count ?? 0);
   let group = known(by);
   // The values must be counted among the lines that have the measure.
   if (by && (!group || (of && group.distinct > COLOURS)))
@@ -96,5 +99,5 @@ export async function evaluateGrouping(
       : sum(points.map((value) => value ?? 0)),
   }));
   series.sort((one, other) => (other.summary ?? 0) - (one.summary ?? 0) || one.name.localeCompare(other.name));
-  return { slots: slotsOf(range, step), step, series, unit, metric, cut: isCut ? group : undefined };
+  return { slots: slotsOf(range, step), step, series, unit, unread, metric, cut: isCut ? group : undefined };
 }

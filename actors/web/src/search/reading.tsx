@@ -28,7 +28,7 @@ interface Note {
 export interface Reading {
   /** The parts that a record must all match. */
   terms: string[];
-  rewrite?: { search: string; notes: Note[] } | null;
+  rewrite?: { search: string; notes: Note[]; doubtful: boolean } | null;
 }
 
 /** The search whose result is shown, with its terms if it is a plain search. */
@@ -70,7 +70,7 @@ export async function read(search: SearchRequest, signal: AbortSignal): Promise<
   const { text } = search;
   const reading = await searchRequest<Reading>("parse", search, {}, signal);
   if (text === applied?.q) return { terms: reading.terms };
-  if (!reading.rewrite || address.value.literal) return reading;
+  if (!reading.rewrite || reading.rewrite.doubtful || address.value.literal) return reading;
   // A pasted line can look like syntax.
   if (await hasRecord(search, phrase(text.trim()), signal).catch(() => false)) return reading;
   signal.throwIfAborted();
@@ -87,6 +87,7 @@ export function RewriteNotice({ search: { text, range }, reading }: { search: Se
       <p class="bar">
         This search was read literally.
         <Link to={translate(reading.rewrite, range).change}>Search for what it means in Kibana or Splunk</Link>
+        <code>{brief(reading.rewrite.search)}</code>
       </p>
     );
   if (applied?.q !== text) return null;

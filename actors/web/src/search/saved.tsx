@@ -11,7 +11,7 @@ import { brief } from "./text";
 
 const PATH = "api/v1/searches";
 const RECENT_MAX = 10;
-const VIEW_KEYS = "q range literal limit order rank columns show by fn of measures step sort ascending refresh";
+const VIEW_KEYS = "q range tenant literal limit order rank columns show by fn of measures step sort ascending refresh";
 
 interface Saved {
   id: string;
@@ -48,7 +48,9 @@ function Searches() {
     );
   const save = (event: Event) => {
     event.preventDefault();
-    const view = Object.fromEntries(Object.entries(viewOf(address.value)).filter(([, value]) => value));
+    // With an empty box, the author reads their own tenants, and a colleague might read others.
+    const tenant = address.value.tenant || session.value.principal?.tenants.join("|");
+    const view = Object.fromEntries(Object.entries(viewOf({ ...address.value, tenant })).filter(([, value]) => value));
     void change(post(PATH, { name, view, replace: failure?.isTaken ?? false }));
   };
   const remove = (saved: Saved) =>
