@@ -123,7 +123,11 @@ async fn read(term: &Term, rule: &Rule, ends: &ShardEnds, batch: &mut MatchBatch
         let (scope, began) = (scope_of(rule), Instant::now());
         while !behind.is_empty() && began.elapsed() < BACKLOG_WAIT {
             for (shard, end) in std::mem::take(&mut behind) {
-                let from = batch.offset(shard);
+                let from = term.empty_ranges.skip(&term.alerts, &scope, shard, batch.offset(shard)..end).await;
+                batch.add(by, shard, &[], from);
+                if from >= end {
+                    continue;
+                }
                 let query = OffsetQuery {
                     logs: Some(logs.clone()),
                     from: Some(from),

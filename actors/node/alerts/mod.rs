@@ -14,6 +14,7 @@
 
 mod backtest;
 mod delivery;
+mod empty_ranges;
 mod erasure;
 mod evaluator;
 pub mod groups;

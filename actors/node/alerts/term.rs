@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::delivery::ReceiverGate;
+use super::empty_ranges::EmptyRanges;
 use super::metrics::AlertMetrics;
 use super::{AlertsHandle, RuleFailure};
 use crate::metadata::catalogue::{CatalogueError, change_catalogue};
@@ -58,6 +59,7 @@ pub(super) struct Term {
     pub(super) metric_slots: QuerySlots,
     /// Separate, so that slow metric rules do not delay matches.
     pub(super) match_slots: QuerySlots,
+    pub(super) empty_ranges: EmptyRanges,
     pub(super) evaluation_slots: TenantSlots,
     pub(super) history_slots: TenantSlots,
     pub(super) gates: Mutex<BTreeMap<String, Arc<ReceiverGate>>>,
@@ -73,6 +75,7 @@ impl Term {
             checkpoint,
             metric_slots,
             match_slots,
+            empty_ranges: EmptyRanges::default(),
             evaluation_slots: TenantSlots::new(limits::RULE_STATES_DECODED_MAX),
             history_slots: TenantSlots::new(limits::RULE_STATES_DECODED_MAX),
             gates,
