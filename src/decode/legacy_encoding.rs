@@ -18,6 +18,8 @@ const CHANCE_BYTES_MAX: usize = 6;
 const CUT_PIECES_MAX: usize = 3;
 /// Beside those, this many characters are not valid by chance.
 const CUT_CHARACTERS_MIN: usize = 12;
+/// Their bytes are rare characters in the East Asian encodings.
+const COMMON_SYMBOLS: [char; 10] = ['£', '§', '©', '«', '®', '°', '±', 'µ', '»', '\u{a0}'];
 /// After this many, detection is not repeated.
 const SETTLED_BYTES: usize = 4 << 10;
 
@@ -52,7 +54,7 @@ pub enum EncodingNotice {
     #[error("bytes that are not valid {0} are replaced; if the text has another encoding, set --encoding")]
     Invalid(&'static str),
     #[error(
-        "some short lines are read as UTF-8, but may be in another encoding: check them, and set --encoding or use iconv"
+        "some short lines are valid both in UTF-8 and in another encoding: check them, and set --encoding or use iconv"
     )]
     Ambiguous,
 }
@@ -185,7 +187,7 @@ impl LegacyDecoder {
             if encoding == ISO_2022_JP {
                 self.note(EncodingNotice::Detected(encoding.name()));
             }
-            if encoding == UTF_8 && self.may_be_legacy(line) {
+            if self.may_be_legacy(line) && (encoding == UTF_8 || is_clearly_utf8(line) && !mixes_alphabets(line)) {
                 self.note(EncodingNotice::Ambiguous);
             }
             let (line, has_errors) = encoding.decode_without_bom_handling(line);
@@ -210,10 +212,15 @@ impl LegacyDecoder {
         if let Some(legacy) = self.encoding.filter(|legacy| mixes_alphabets(line) && is_ambiguous(line, legacy)) {
             return legacy;
         }
-        // GBK's `2楼` is UTF-8's `2¥`. Only an accent within a word outweighs a file that has no other UTF-8.
-        let has_accent = || line.windows(2).any(|bytes| bytes[0].is_ascii_lowercase() && bytes[1] == 0xc3);
-        if self.has_legacy && !self.has_utf8 && self.may_be_legacy(line) && !has_accent() {
-            return self.encoding.unwrap_or(UTF_8);
+        if self.may_be_legacy(line) {
+            let is_beside_letter =
+                line.windows(2).any(|bytes| bytes.iter().any(u8::is_ascii_alphabetic) && !bytes.is_ascii());
+            if String::from_utf8_lossy(line).contains(COMMON_SYMBOLS) {
+                return UTF_8;
+            } else if self.has_legacy && !self.has_utf8 && !is_beside_letter {
+                // GBK's `2楼` is UTF-8's `2¥`.
+                return self.encoding.unwrap_or(UTF_8);
+            }
         }
         let applies = |legacy: &&'static Encoding| {
             if self.is_given {
@@ -315,9 +322,11 @@ mod tests {
         assert_eq!(decoded(Some("gbk"), "25°C".as_bytes(), 9), ("25°C".to_owned(), vec![EncodingNotice::Ambiguous]));
         assert_eq!(decoded(None, &gbk("状态 200\n"), 99).1, [EncodingNotice::Ambiguous]);
         let text = "支付失败：余额不足，请稍后重试\n状态\n2楼\n";
-        assert_eq!(decoded(Some("gbk"), &gbk(text), 9), (text.to_owned(), Vec::new()));
-        assert_eq!(decoded(None, &gbk(text), 99), (text.to_owned(), vec![EncodingNotice::Guessed("GBK")]));
-        assert_eq!(decoded(Some("gbk"), &[&gbk(text), "Größe".as_bytes()].concat(), 9).0, format!("{text}Größe"));
+        assert_eq!(decoded(Some("gbk"), &gbk(text), 9), (text.to_owned(), vec![EncodingNotice::Ambiguous]));
+        assert_eq!(decoded(None, &gbk(text), 99).0, text);
+        for usual in ["Größe", "took=45.2µs", "25°", "£5"] {
+            assert_eq!(decoded(Some("gbk"), &[&gbk(text), usual.as_bytes()].concat(), 9).0, format!("{text}{usual}"));
+        }
         let real = "«Größe» ошибка σφάλμα שגיאה خطأ սխալ Հայաստան и\u{306}од đường\n";
         real.split(' ').for_each(|word| assert_eq!(decoded(None, word.as_bytes(), 99), (word.to_owned(), Vec::new())));
     }
