@@ -1,6 +1,7 @@
 //! A record on its way through a pipeline.
 
 use millpond_base::label::{Labels, NUMBER_MARK, SERVICE_LABEL, field_name, label_name, sent_name};
+use millpond_base::limits::LABEL_VALUE_BYTES_MAX;
 use millpond_base::record::{Record, SharedText};
 use millpond_decode::normalize::{TextPairs, access_fields, finish_again, take_message_key};
 
@@ -167,6 +168,30 @@ impl PipelineRecord {
             pairs.extend(self.labels.get(SERVICE_LABEL).map(|service| (SERVICE_LABEL, service)));
         }
         self.labels = Labels::new(pairs);
+    }
+
+    /// Changes or removes each label that repeats a sent field under its ASCII name, such as `__`, as the stages did with the field.
+    pub(crate) fn update_respelled_labels(&mut self, sent: &Record) {
+        for (name, value) in sent.metadata.iter().filter(|(name, _)| !name.as_bytes().is_ascii()) {
+            let (name, label) = (sent_name(name.as_str()), label_name(sent_name(name.as_str())));
+            if self.labels.get(&label) != Some(value.as_str()) {
+                continue;
+            }
+            // A query may have numbered or respelled the field, or another one may have the same label.
+            let is_kept = self
+                .record
+                .metadata
+                .iter()
+                .any(|(own, kept)| kept == value && label_name(sent_name(own.as_str())) == label);
+            if !is_kept {
+                let (old, new) =
+                    (self.labels.clone(), self.field_index(name).map(|at| self.record.metadata[at].1.clone()));
+                let new = new.as_ref().map(SharedText::as_str).filter(|new| new.len() <= LABEL_VALUE_BYTES_MAX);
+                self.relabel(
+                    old.iter().map(|(own, value)| (own, if own == label { new.unwrap_or("") } else { value })),
+                );
+            }
+        }
     }
 
     /// Removes the fields that `sent` lacks and whose values are in the line. Returns true if there was one.

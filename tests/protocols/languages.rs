@@ -210,14 +210,18 @@ async fn a_name_finds_what_0_2_has_numbered_and_not_another_name_with_its_ascii_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_label_whose_name_has_lost_its_letters_is_redacted() {
+async fn a_label_whose_name_has_lost_its_letters_is_redacted_and_dropped_with_its_field() {
     let world = sales().await;
-    let (url, stage) = (format!("{}/api/v1/pipeline", world.url(1)), "[[stages]]\nkind = 'redact'\nfields = ['手机']");
+    let (url, stage) = (
+        format!("{}/api/v1/pipeline", world.url(1)),
+        "[[stages]]\nkind = 'redact'\nfields = ['手机']\n[[stages]]\nkind = 'logql'\nquery = '| drop 身份证'",
+    );
     assert!(world.client.request(hyper::Method::PUT, &url, &[], stage.into()).await.unwrap().status.is_success());
-    let body = json!({ "message": "called", "labels": { "手机": "138" } }).to_string();
+    let body =
+        json!({ "message": "called", "labels": { "手机": "138", "身份证": "110", "所在城市": "北京" } }).to_string();
     assert!(world.post(1, "/api/v1/records", "application/x-ndjson", body).await.status.is_success());
-    let csv = run(&world, &["search", "called", "-o", "csv", "--columns", "手机,__"]).await;
-    assert!(csv.ends_with(",[REDACTED],[REDACTED]\r\n"), "{csv}");
+    let csv = run(&world, &["search", "called", "-o", "csv", "--columns", "手机,__,___,____"]).await;
+    assert!(csv.ends_with(",[REDACTED],[REDACTED],,北京\r\n"), "{csv}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

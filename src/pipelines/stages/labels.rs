@@ -68,7 +68,8 @@ impl Stage for LabelsStage {
                 continue;
             }
             labels.insert(name, value);
-            record.record.metadata.retain(|(name, _)| Some(name) != field);
+            // A label's name has lost the letters beyond ASCII, so such a field stays.
+            record.record.metadata.retain(|(name, _)| Some(name) != field || !name.as_bytes().is_ascii());
         }
         if !old.iter().eq(labels.iter().map(|(name, value)| (*name, *value))) {
             record.relabel(labels.into_iter());

@@ -259,7 +259,7 @@ fn stages_find_a_field_under_each_of_its_names() {
         let stages = format!("{{kind='labels', names=['gr__e']}}, {{kind='redact', with='#', {settings}}}");
         assert_eq!(
             shown(&run(&stages, &["paid"], &fields)),
-            [r##"{app="shop", gr__e="#", service_name="shop"} paid | 密码‿2=# 用户=b"##]
+            [r##"{app="shop", gr__e="#", service_name="shop"} paid | 密码‿2=# 用户=b größe=#"##]
         );
     }
 }

@@ -33,13 +33,6 @@ fn built_in_redactions_replace_secrets() {
             "?u%5Bpassword%5D=a&u[password]=b&n=%3Fpassword%3Dc%26b",
             "?u%5Bpassword%5D=#&u[password]=#&n=%3Fpassword%3D#%26b",
         ),
-        ("dial app:a@b/c@tcp(db:3306)/x, then root@tcp(db)/x", "dial app:#@tcp(db:3306)/x, then root@tcp(db)/x"),
-        ("【password】：a1 {:password \"a b\", :x 1}", "【password】：# {:password \"#\", :x 1}"),
-        (
-            r#"[{password,"a b"},{password, <<"c">>}] {password, user}"#,
-            r##"[{password,"#"},{password, <<"#">>}] {password, user}"##,
-        ),
-        ("password: \x1b[32m`it's \"a\"`\x1b[39m }", "password: \x1b[32m`#`\x1b[39m }"),
         ("b=4111%201111%201111%201111&h=Bearer%20abcdefgh12345678", "b=#&h=Bearer%20#"),
         (
             r"{\x22password\x22:\x22a b\x22,\x22c\x22:\x224111111111111111\x22}",
@@ -536,5 +529,36 @@ fn a_value_is_replaced_if_another_member_or_element_has_its_secret_name() {
     for stages in [ALL, &format!("{{kind='logql', query='| drop env_name'}}, {ALL}")] {
         let output = shown(&run(stages, &["set pw1"], &fields)).concat();
         assert!(!output.contains("pw1") && output.ends_with(" value=7"), "{output}");
+    }
+}
+
+#[test]
+fn secrets_are_replaced_in_the_notations_of_go_erlang_and_clojure() {
+    for (line, expected) in [
+        ("dial app:a@b/c@tcp(db:3306)/x, then root@tcp(db)/x", "dial app:#@tcp(db:3306)/x, then root@tcp(db)/x"),
+        (
+            "[13:10:01]连接失败，app:/a==@tcp(db)/x 13:10:01Z|dsn=root@tcp(db)",
+            "[13:10:01]连接失败，app:#@tcp(db)/x 13:10:01Z|dsn=root@tcp(db)",
+        ),
+        (
+            r#"[{<<"password">>,<<"a"/utf8>>},{"password","b"}] {:password, "c"}"#,
+            r##"[{<<"password">>,<<"#"/utf8>>},{"password","#"}] {:password, "#"}"##,
+        ),
+        (
+            r#"#{<<"password">> => <<"a">>} {"password", "user", "id"}"#,
+            r##"#{<<"password">> => <<"#">>} {"password", "user", "id"}"##,
+        ),
+        (
+            r#"{:db/password "a", :password 12 :x 1} {"password" "b"}"#,
+            r##"{:db/password "#", :password # :x 1} {"password" "#"}"##,
+        ),
+        ("【password】：a1 {:password \"a b\", :x 1}", "【password】：# {:password \"#\", :x 1}"),
+        (
+            r#"[{password,"a b"},{password, <<"c">>}] {password, user}"#,
+            r##"[{password,"#"},{password, <<"#">>}] {password, user}"##,
+        ),
+        ("password: \x1b[32m`it's \"a\"`\x1b[39m }", "password: \x1b[32m`#`\x1b[39m }"),
+    ] {
+        assert_eq!(redacted(&pipeline(ALL), line), expected);
     }
 }

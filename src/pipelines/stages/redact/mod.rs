@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use memchr::memmem;
-use millpond_base::label::{Labels, SERVICE_LABEL, label_name, sent_name};
+use millpond_base::label::{Labels, SERVICE_LABEL};
 use millpond_base::level::{LEVEL_FIELD, LogSeverity};
 use millpond_base::limits::{
     LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, REDACTION_PATTERNS_MAX, REDACTION_SEARCHED_SECRETS_MAX,
@@ -112,9 +112,6 @@ impl Stage for RedactStage {
         spans.extend((self.tokens && is_key_material(line.as_bytes())).then_some(0..line.len()));
         let redacted_line = (!spans.is_empty()).then(|| self.replace(line.as_str(), spans));
         let has_patterns = self.follows_secrets();
-        if let Some(labels) = self.redact_respelled_labels(record) {
-            (record.labels, record.is_redacted) = (labels, true);
-        }
         for (name, value) in &mut record.record.metadata {
             let is_plain_name = lacks_builtins(name.as_bytes());
             if is_plain_name && !has_patterns && lacks_builtins(value.as_bytes()) {
@@ -372,22 +369,6 @@ impl RedactStage {
             spans.extend(occurrences(value, secret));
         }
         (!spans.is_empty()).then(|| self.replace(&String::from_utf8_lossy(value), spans))
-    }
-
-    /// Redacts the labels that repeat a secret field under its ASCII name, such as `__`.
-    fn redact_respelled_labels(&self, record: &PipelineRecord) -> Option<Labels> {
-        self.keys.as_ref()?;
-        let foreign = record.record.metadata.iter().filter(|(name, _)| !name.as_bytes().is_ascii());
-        let secrets = Vec::from_iter(foreign.filter(|(name, _)| self.redacts(name.as_str())));
-        secrets.first()?;
-        let is_secret = |label: &str, value: &str| {
-            secrets
-                .iter()
-                .any(|(name, secret)| secret.as_str() == value && label_name(sent_name(name.as_str())) == label)
-        };
-        let values =
-            record.labels.iter().map(|(name, value)| is_secret(name, value).then(|| self.with.as_str().to_owned()));
-        with_values(&record.labels, values.collect())
     }
 
     fn redact_labels(

@@ -30,7 +30,7 @@ const TOKENS: [&str; 4] = [
     // After the colon, digits up to a slash or a query are a port.
     r#":(?://|\\/\\/)[^\s:/@"\\]*:(?P<secret>[^\s/?#"\\]+|\d*[^\s\d/?#"\\@](?:[^\s"\\@]|\\/)*)@"#,
     // The address of a MySQL server, as Go's driver spells it.
-    r#":(?P<secret>[^\s"\\/][^\s"\\]*)@tcp\("#,
+    r"\b[A-Za-z_]\w*:(?P<secret>[!#-\[\]-{}~]+)@tcp\(",
 ];
 
 /// Returns true if the line looks like one from the body of a PEM or OpenSSH key, which a reader of files makes a record of its own.

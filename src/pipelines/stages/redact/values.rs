@@ -9,12 +9,12 @@ use super::keys::{FILLER_BYTES_MAX, QUOTES, has_suffix, is_in_name, prefix_lengt
 use super::{JsonStrings, php};
 
 const SEPARATORS: [&[u8]; 8] = [b"=>", b"=", b":", b"%3D", b"%3A", "：".as_bytes(), "＝".as_bytes(), br"\uff1a"];
-const CLOSING_BRACKETS: [&[u8]; 4] = [b"]", b"%5D", "】".as_bytes(), "」".as_bytes()];
-/// What Python and Rust print before the quote of a value.
-const WRAPPERS: [&[u8]; 7] = [b"Some(", b"String(", b"b", b"u", b"N", b"E", b"_binary"];
-/// The opening and closing marks of quotes that have no escapes, of Erlang's binaries, of Python's tuples and of Node's buffers.
-const PAIRED_QUOTES: [(&str, &str); 8] =
-    [("`", "`"), ("<<\"", "\">>"), ("('", "')"), ("<Buffer ", ">"), ("“", "”"), ("‘", "’"), ("「", "」"), ("【", "】")];
+const CLOSING_BRACKETS: [&[u8]; 5] = [b"]", b"%5D", b">>", "】".as_bytes(), "」".as_bytes()];
+/// What Python, Rust and Erlang print before the quote of a value.
+const WRAPPERS: [&[u8]; 8] = [b"<<", b"Some(", b"String(", b"b", b"u", b"N", b"E", b"_binary"];
+/// The opening and closing marks of quotes that have no escapes, of Python's tuples and of Node's buffers.
+const PAIRED_QUOTES: [(&str, &str); 7] =
+    [("`", "`"), ("('", "')"), ("<Buffer ", ">"), ("“", "”"), ("‘", "’"), ("「", "」"), ("【", "】")];
 /// Chinese for "is", as in `密码为：`.
 const COPULAS: [&[u8]; 2] = ["为".as_bytes(), "是".as_bytes()];
 /// A shorter word after a copula is part of the sentence, as in `密码为8位`.
@@ -128,7 +128,7 @@ fn value_after(text: &[u8], key: Range<usize>, strays: &mut usize) -> Option<Ran
     let is_sql = name.ends_with(b"password") && closed == name_end && spaced > closed && word.starts_with(b"'");
     // Scala prints `Map(a -> 1, password -> x)`. Elsewhere the arrow leads to a result, as in `POST /token -> 200`.
     let is_entry = word == b"->" && (before == Some(&b'(') || text[..name_start].ends_with(b", "));
-    let is_clojure = before == Some(&b':') && spaced > closed && prefix_length(word, &QUOTES).is_some();
+    let is_clojure = spaced > closed && is_in_clojure_map(&text[..name_start], word);
     let unusual = is_entry.then_some(word.len()).or((is_flag || is_said || is_sql || is_clojure).then_some(0));
     let separator = &text[spaced..spaced + prefix_length(&text[spaced..], &SEPARATORS).or(unusual)?];
     let is_quoted = prefix_length(&text[name_end..], &QUOTES).is_some();
@@ -175,12 +175,21 @@ fn value_after(text: &[u8], key: Range<usize>, strays: &mut usize) -> Option<Ran
     Some(start..argument.map_or(bare, |end| end.max(bare)))
 }
 
+/// Returns true if a keyword or the first string of a map precedes a string or a number: `{:db/password "x"}`.
+fn is_in_clojure_map(before: &[u8], value: &[u8]) -> bool {
+    let namespace =
+        before.iter().rev().take(FILLER_BYTES_MAX).take_while(|byte| is_in_name(byte) || **byte == b'/').count();
+    matches!(before[..before.len() - namespace], [.., b'{' | b' ', b':'] | [.., b'{', b'"'])
+        && (prefix_length(value, &QUOTES).is_some()
+            || value.first().is_some_and(u8::is_ascii_digit) && !before.ends_with(b"\""))
+}
+
 /// Returns the element after a flag in a list, or after the key in a tuple of Python or Erlang.
 fn after_comma(text: &[u8], name_start: usize, at: usize, is_option: bool) -> Option<Range<usize>> {
-    if text[..name_start].ends_with(b"{") {
-        let start = skip(text, at, &[b" "]);
-        let string = || next_element(text, start).filter(|_| prefix_length(&text[start..], &QUOTES).is_some());
-        return in_paired_quotes(text, start).or_else(string);
+    if ["{", "{:", "{\"", "{<<\""].iter().any(|start| text[..name_start].ends_with(start.as_bytes())) {
+        let ends_pair =
+            |value: &Range<usize>| text.get(skip(text, value.end, &[b"\"", b"/utf8", b">>"])) == Some(&b'}');
+        return next_element(text, at).filter(ends_pair);
     }
     let starts_pair = [&b"('"[..], b"(b'", b"(\""].iter().any(|start| text[..name_start].ends_with(start));
     let ends_pair = |value: &Range<usize>| starts_pair && text.get(value.end + 1) == Some(&b')');
