@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use millpond_core::label::field_name;
+use millpond_core::level::LogSeverity;
 use millpond_core::query::ip::IpRange;
 use millpond_core::query::search::ast::{Quantity, SearchExpr, ValueTest};
 use millpond_core::words::script;
@@ -28,7 +29,12 @@ pub(super) fn matches(search: &SearchExpr, record: &ReferenceRecord) -> bool {
         SearchExpr::Line(test) => !record.line.is_empty() && satisfies(&record.line, test),
         SearchExpr::Member { name, test } => {
             let is_object = record.line.trim_start().starts_with('{');
-            let found = if is_object { members(&record.line) } else { listed_pairs(&record.line) };
+            let mut found = if is_object { members(&record.line) } else { listed_pairs(&record.line) };
+            for (field, value) in record.metadata.iter().filter(|(_, value)| value.starts_with('[')) {
+                found.extend(
+                    members(value).into_iter().map(|(path, value)| (format!("{}_{path}", field_name(field)), value)),
+                );
+            }
             found.iter().any(|(path, value)| path == name && satisfies(value, test))
         }
         SearchExpr::Pattern(pattern) => fits_pattern(&record.line, pattern),
@@ -80,8 +86,12 @@ fn has_pair(text: &str, pair: &str) -> bool {
         })
     };
     let (is_prefix, pair) = (pair.ends_with('*'), pair.trim_end_matches('*'));
-    let is_address = regex("^[^=<>]*:[0-9]*$").is_match(pair);
-    let (in_names, in_values) = if is_address { ("", ".") } else { (".-", ".-/:@+%?'") };
+    let has_level = pair.split_once(':').is_some_and(|(name, _)| LogSeverity::of_word(name.as_bytes()).is_some());
+    let (in_names, in_values) = match () {
+        () if pair.contains(['=', '<', '>']) => (".-", ".-/:@+%?'"),
+        () if has_level => ("", ""),
+        () => (if regex("^[^:]*:[0-9]*$").is_match(pair) { "-" } else { ".-" }, ".-@+%'"),
+    };
     let is_joined = |rest: &str| {
         regex(r"^(,[0-9]|\|[0-9a-z])[^=\s]*(\s|$)").is_match(rest) && text.matches(&rest[..1]).count() == 1
     };
@@ -94,9 +104,12 @@ fn has_pair(text: &str, pair: &str) -> bool {
 }
 
 fn listed_pairs(line: &str) -> Vec<(String, String)> {
-    let found = Vec::from_iter(regex(r",[\pL\pN_.-]+=[^\s,)\]};]+").find_iter(line).map(|found| found.range()));
-    let pairs = found.into_iter().filter_map(|range| line[range][1..].split_once('='));
-    pairs.map(|(key, value)| (field_name(key).into_owned(), value.to_owned())).collect()
+    let pattern = regex(r"[,;，(\[{][\pL\pN_.-]+=[^\s,;，()\[\]{}]+");
+    let pairs = pattern.find_iter(line).filter_map(|found| line[found.range()].split_once('='));
+    let pair = |(key, value): (&str, &str)| {
+        (field_name(&String::from_iter(key.chars().skip(1))).into_owned(), value.trim_matches(['\'', '"']).to_owned())
+    };
+    pairs.map(pair).filter(|(_, value)| !value.is_empty()).collect()
 }
 
 /// Returns the path and the text of each scalar in a JSON text that has an array.
@@ -191,11 +204,14 @@ fn satisfies(value: &str, test: &ValueTest) -> bool {
         ValueTest::Fits(parts) => fits(&fold(value), parts),
         ValueTest::Any(test) => {
             let elements = members(value).into_iter().filter(|(path, _)| path.is_empty() && value.starts_with('['));
-            let own = regex(r"^[^,]+,([\pL\pN_.-]+=|$)").is_match(value).then(|| value.split(',').next()).flatten();
+            let is_listed = regex(r"^[^,;，]*[,;，]([\pL\pN_.-]+=|$)").is_match(value);
+            let own = value.split([',', ';', '，']).next().filter(|_| is_listed).unwrap_or(value);
+            let own = Some(own.trim_end_matches([')', ']', '}']).trim_matches('\'')).filter(|own| !own.is_empty());
             let mut values =
                 elements.map(|(_, element)| element).chain(own.into_iter().chain([value]).map(str::to_owned));
             values.any(|value| satisfies(&value, test))
         }
+        ValueTest::Both(tests) => tests.iter().all(|test| satisfies(value, test)),
         ValueTest::Regex(pattern) => regex(pattern).is_match(value),
         ValueTest::Address(range) => addresses(value).into_iter().any(|address| match (range, address) {
             (IpRange::V4(first, last), IpAddr::V4(address)) => (*first..=*last).contains(&address),

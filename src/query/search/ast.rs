@@ -25,7 +25,7 @@ pub enum SearchExpr {
     Pair(String),
     /// The line passes the test.
     Line(ValueTest),
-    /// The line has a passing value under the name: in JSON, where arrays on the way are searched, or else in a pair after a comma.
+    /// The record has a passing value under the name, within a list: an array of a JSON line or of a field, or the pairs of another line.
     Member {
         name: String,
         test: ValueTest,
@@ -69,8 +69,10 @@ pub enum ValueTest {
     /// The value consists of these parts, in any case, with any text between them. With one part, it is that part. The first and the last
     /// part may be empty.
     Fits(Vec<String>),
-    /// The value passes, or an element of the JSON array that it is, or its text before a comma and the next `name=`.
+    /// The value passes, or an element of the JSON array that it is, or its text without the punctuation of a list of pairs around it.
     Any(Box<Self>),
+    /// The value passes both.
+    Both(Box<[Self; 2]>),
     /// The regular expression matches somewhere in the value.
     Regex(String),
     /// The value has an address in the range.

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use millpond_base::label::field_name;
+use millpond_base::level::LogSeverity;
 use millpond_base::words::script;
 use serde_json::Value;
 
@@ -14,6 +15,9 @@ const RANDOM_BYTES_MIN: usize = 16;
 const RANDOM_CHANGES_MIN: usize = 4;
 /// People search for this many characters from the start or the end of an ID, or for more.
 const ID_EDGE_BYTES_MIN: usize = 4;
+/// What parts the pairs of a list, and what ends it.
+const SEPARATORS: [char; 3] = [',', ';', '，'];
+const CLOSING_BRACKETS: [char; 3] = [')', ']', '}'];
 const UUID_BYTES: usize = 36;
 const UUID_HYPHENS: [usize; 4] = [8, 13, 18, 23];
 
@@ -53,18 +57,24 @@ pub(crate) fn any_passes(value: &str, passes: &dyn Fn(&str) -> bool) -> bool {
         let after = rest.trim_start_matches(is_in_name);
         rest.is_empty() || after.len() < rest.len() && after.starts_with('=')
     };
-    let before_pair = || value.split_once(',').filter(|(own, rest)| !own.is_empty() && is_last_or_pair(rest));
+    let own = || {
+        let own = value.split_once(SEPARATORS).filter(|(_, rest)| is_last_or_pair(rest)).map_or(value, |(own, _)| own);
+        own.trim_end_matches(CLOSING_BRACKETS).trim_matches('\'')
+    };
     passes(value)
         || value.starts_with('[') && has_member(value, "", passes)
-        || before_pair().is_some_and(|(own, _)| passes(own))
+        || Some(own()).is_some_and(|own| (1..value.len()).contains(&own.len()) && passes(own))
 }
 
-/// Returns true if a pair that directly follows a comma has the name and a passing value.
-pub(crate) fn has_listed_pair(line: &str, name: &str, passes: &dyn Fn(&str) -> bool) -> bool {
-    line.split(',').skip(1).filter_map(|piece| piece.split_once('=')).any(|(key, rest)| {
-        let value = rest.split(|next: char| next.is_whitespace() || ")]};".contains(next)).next().unwrap_or_default();
-        key.chars().all(is_in_name) && field_name(key) == name && !value.is_empty() && passes(value)
-    })
+/// Returns the values of the pairs with this name that directly follow a separator or a bracket, so that logfmt does not see them.
+pub(crate) fn listed_values<'l>(line: &'l str, name: &str) -> impl Iterator<Item = &'l str> {
+    let pieces = line.split(|next| SEPARATORS.contains(&next) || "([{".contains(next)).skip(1);
+    let pairs = pieces.filter_map(|piece| piece.split_once('='));
+    let own = pairs.filter(move |(key, _)| key.chars().all(is_in_name) && field_name(key) == name);
+    let values = own.filter_map(|(_, rest)| {
+        rest.split(|next: char| next.is_whitespace() || CLOSING_BRACKETS.contains(&next)).next()
+    });
+    values.map(|value| value.trim_matches(['\'', '"'])).filter(|value| !value.is_empty())
 }
 
 /// Returns true if a JSON text has a passing value at the path `name`, whose keys are joined by `_`. Arrays are not part of a path.
@@ -117,10 +127,14 @@ fn is_in_uuid(text: &[u8], run: Range<usize>) -> bool {
 
 /// Returns true if the folded `text` has `pair`, such as `user=42`, without a longer name. Unless `is_prefix`, the value must end too.
 pub(crate) fn has_pair(text: &str, pair: &str, is_prefix: bool) -> bool {
-    // A colon before a number may be part of an address or a source location, as in `db.example:5432/shop`.
-    let is_address =
-        !pair.contains(['=', '<', '>']) && pair.trim_end_matches(|last: char| last.is_ascii_digit()).ends_with(':');
-    let (in_names, in_values) = if is_address { ("", ".") } else { (".-", ".-/:@+%?'") };
+    // Colons and slashes also join the parts of a key or an address, as in `db.example:5432/shop`.
+    let (in_names, in_values) = match pair.split_once(':').filter(|_| !pair.contains(['=', '<', '>'])) {
+        None => (".-", ".-/:@+%?'"),
+        // Python's `ERROR:django.request:..`.
+        Some((name, _)) if LogSeverity::of_word(name.as_bytes()).is_some() => ("", ""),
+        Some((_, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => ("-", ".-@+%'"),
+        Some(_) => (".-", ".-@+%'"),
+    };
     text.match_indices(pair).any(|(at, _)| {
         let (before, after) = (&text[..at], &text[at + pair.len()..]);
         let follows_escape = [r"\n", r"\r", r"\t"].iter().any(|escape| before.ends_with(escape));

@@ -45,6 +45,14 @@ pub(super) fn aggregate(op: AggregateOp, parameter: Option<u32>, by: &[String], 
 }
 
 impl Measure {
+    pub(super) fn name(&self) -> Option<&str> {
+        match self {
+            Self::Count => None,
+            Self::Distinct(name) => Some(name),
+            Self::Numbers { unwrap, .. } => Some(&unwrap.label),
+        }
+    }
+
     pub(super) fn parse(text: &str) -> Result<Self, QueryError> {
         let expected = "count, or distinct, sum, avg, min, max or a percentile of a name, such as p95(took_ms) or max(duration(took))";
         let parsed = if text == "count" { Some(Self::Count) } else { Self::parse_call(text) };

@@ -14,6 +14,7 @@ use millpond_base::level::LEVEL_FIELD;
 use millpond_base::time::to_rfc3339;
 use serde::Serialize;
 
+use super::matching::listed_values;
 use crate::error::QueryError;
 use crate::merge::ResultRecord;
 use crate::pipeline::{is_key_of, is_numbered, line_keys, visible_name};
@@ -172,6 +173,7 @@ impl RecordFormat {
                         .chain(&record.parsed)
                         .find(|(key, _)| !key.is_ascii() && is_key_of(key, name))
                 };
+                let listed = |name: &str| listed_values(&record.line, name).next().map(Cow::from);
                 let by_number = |name: &str| {
                     let has_namesake = || record.metadata.iter().any(|(key, _)| is_key_of(key, &label_name(name)));
                     record.metadata.iter().find(|(key, _)| is_numbered(key, name)).filter(|_| has_namesake())
@@ -180,9 +182,9 @@ impl RecordFormat {
                     stored(name)
                         .or_else(|| by_ascii_name(name).or_else(|| by_number(name)).map(|(_, value)| value.as_str()))
                 };
-                cells.extend(
-                    columns.iter().map(|name| field(name).map(Cow::from).or_else(|| key(name)).unwrap_or_default()),
-                );
+                cells.extend(columns.iter().map(|name| {
+                    field(name).map(Cow::from).or_else(|| key(name)).or_else(|| listed(name)).unwrap_or_default()
+                }));
                 if columns.is_empty() {
                     cells.extend([text(&labels).into(), text(&fields).into()]);
                 }

@@ -379,13 +379,21 @@ impl<'a> SearchParser<'a> {
     fn several_values(&mut self, name: &str) -> Result<Option<SearchExpr>, QueryError> {
         if let Some((inside, after)) = self.rest().strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             let bounds = inside.split_once(" TO ").filter(|_| self.ends_term(after)).and_then(|(least, most)| {
-                Some(vec![
-                    self.comparison(name, CompareOp::GreaterEqual, least)?,
-                    self.comparison(name, CompareOp::LessEqual, most)?,
-                ])
+                let sides = [(CompareOp::GreaterEqual, least), (CompareOp::LessEqual, most)];
+                // One element of a list must be within both bounds.
+                if let [Some(least), Some(most)] = sides.map(|(op, bound)| compare(op, bound))
+                    && self.is_corrected
+                {
+                    return Some(self.in_any_place(name, ValueTest::Both(Box::new([least, most])), Vec::new()));
+                }
+                sides
+                    .into_iter()
+                    .map(|(op, bound)| self.comparison(name, op, bound))
+                    .collect::<Option<_>>()
+                    .map(SearchExpr::All)
             });
             self.at = self.text.len() - after.len();
-            return Ok(bounds.map(SearchExpr::All));
+            return Ok(bounds);
         }
         if !self.rest().starts_with('(') {
             return Ok(None);
@@ -429,7 +437,8 @@ impl<'a> SearchParser<'a> {
         {
             return term;
         }
-        let written = written.filter(|_| parts.len() == 1);
+        let is_prefix = self.is_corrected && matches!(&parts[..], [start, end] if !start.is_empty() && end.is_empty());
+        let written = written.filter(|_| parts.len() == 1 || is_prefix);
         if name == "service" {
             return self.by_alias(name, ValueTest::Fits(parts));
         }
@@ -458,12 +467,14 @@ impl<'a> SearchParser<'a> {
     }
 
     fn comparison(&self, name: &str, op: CompareOp, value: &str) -> Option<SearchExpr> {
-        let number = value.parse().ok().filter(|number: &f64| number.is_finite()).map(Quantity::Number);
-        let with = number.or_else(|| quantity::nanoseconds(value).map(Quantity::Duration));
-        let with = with.or_else(|| quantity::bytes(value).map(Quantity::Bytes));
-        with.map(|with| self.in_any_place(name, ValueTest::Compare(op, with), Vec::new()))
-            .or_else(|| levels(name, op, value))
+        compare(op, value).map(|test| self.in_any_place(name, test, Vec::new())).or_else(|| levels(name, op, value))
     }
+}
+
+fn compare(op: CompareOp, value: &str) -> Option<ValueTest> {
+    let number = value.parse().ok().filter(|number: &f64| number.is_finite()).map(Quantity::Number);
+    let with = number.or_else(|| quantity::nanoseconds(value).map(Quantity::Duration));
+    with.or_else(|| quantity::bytes(value).map(Quantity::Bytes)).map(|with| ValueTest::Compare(op, with))
 }
 
 fn level_term(passes: impl Fn(&LogSeverity) -> bool) -> SearchExpr {

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::measure::{Measure, aggregate, filter, unaliased};
 use super::page::csv_row;
 use super::parser::MESSAGE;
+use super::{required_terms, texts};
 use crate::ast::{AggregateOp, LabelAssignmentValue, LabelFormat, LabelMatchOp, LogExpr, PipelineStage};
 use crate::error::QueryError;
 use crate::evaluate::Series;
@@ -259,7 +260,33 @@ impl StatsPlan {
         if self.bytes > PAGE_BYTES_MAX { Err(QueryError::parameter("limit", self.limit, expected)) } else { Ok(row) }
     }
 
-    pub fn finish(self) -> StatsTable {
+    /// Returns the names that no row has a value for, or that the search tests although a row lacks them.
+    fn unread_names(&self) -> Vec<&str> {
+        let is_tested = |name: &str| {
+            let wanted = texts(&self.logs).flat_map(|text| required_terms(text).unwrap_or_default());
+            wanted
+                .into_iter()
+                .any(|term| term.strip_prefix(name).is_some_and(|rest| rest.starts_with([':', '=', '<', '>'])))
+        };
+        let by = self.table.by.iter().enumerate().filter(|(at, name)| {
+            let lacking = self.rows.values().filter(|row| row.group[*at].is_empty()).count();
+            lacking > 0 && (lacking == self.rows.len() || is_tested(name))
+        });
+        let count = self.measures.iter().position(|measure| *measure == Measure::Count);
+        let may_have_records = self.rows.values().any(|row| count.is_none_or(|count| row.values[count] != Some(0.0)));
+        let is_unread = |at: usize| may_have_records && self.rows.values().all(|row| row.values[at].is_none());
+        let measured = self.measures.iter().enumerate().filter(|(at, _)| is_unread(*at));
+        by.map(|(_, name)| name.as_str()).chain(measured.filter_map(|(_, measure)| measure.name())).collect()
+    }
+
+    pub fn finish(mut self) -> StatsTable {
+        let warning = |name| {
+            format!(
+                "records lack a value for {name}; if it is in an array or a list such as `a=1,b=2`, extract it with `| json` or `| regexp`"
+            )
+        };
+        let warnings = Vec::from_iter(self.unread_names().into_iter().map(warning));
+        self.table.warnings.extend(warnings);
         StatsTable { rows: self.rows.into_values().collect(), ..self.table }
     }
 }

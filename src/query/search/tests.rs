@@ -31,6 +31,7 @@ fn shown(expr: &SearchExpr) -> String {
 fn shown_test(test: &ValueTest) -> String {
     match test {
         ValueTest::Any(test) => shown_test(test),
+        ValueTest::Both(tests) => tests.iter().map(shown_test).collect(),
         ValueTest::Fits(parts) => format!("~{}", parts.join("…")),
         ValueTest::OneOf(values) => format!("={}", values.join(",")),
         ValueTest::Compare(op, with) => format!("{}{with:?}", op.as_str()),

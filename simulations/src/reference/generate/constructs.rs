@@ -364,7 +364,7 @@ fn of_search(expr: &SearchExpr, into: &mut Vec<String>) {
             ValueTest::Regex(_) => ("regex", &[]),
             ValueTest::Address(_) => ("address", &[]),
             ValueTest::OneOf(_) => ("value exactly", &[]),
-            ValueTest::Compare(_, Quantity::Number(_)) => ("number", &[]),
+            ValueTest::Both(_) | ValueTest::Compare(_, Quantity::Number(_)) => ("number", &[]),
             ValueTest::Compare(_, Quantity::Duration(_)) => ("duration", &[]),
             ValueTest::Compare(_, Quantity::Bytes(_)) => ("bytes", &[]),
         },

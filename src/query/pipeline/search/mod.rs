@@ -14,15 +14,15 @@ use millpond_storage::bundle::SegmentSet;
 
 use super::ChunkFilters;
 use super::extract::{KeyParser, is_json};
-use super::fields::unextracted;
+use super::fields::{is_key_of, unextracted};
 use super::layout::LayoutCache;
 use crate::ast::PipelineStage;
 use crate::error::QueryError;
 use crate::overview::word_pattern::WordPattern;
-use crate::search::matching::{has_listed_pair, has_member, plain_runs};
+use crate::search::matching::{has_member, listed_values, plain_runs};
 use crate::search::{SearchExpr, parse_in};
 use text::{Edges, TextTerm};
-use value::{CompiledTest, ValueTerm};
+use value::{CompiledTest, ValueTerm, retain_by_field};
 
 /// The compiled `| search` stages of a pipeline.
 pub struct CompiledSearch {
@@ -162,20 +162,7 @@ impl Term {
                 retain_lines(chunk.records, rows, |line| pattern.fits(line))?;
             }
             Self::Line(test) => retain_lines(chunk.records, rows, |line| !line.is_empty() && test.passes(line))?,
-            Self::Member(name, test) => {
-                let longest = test.parts().iter().flat_map(|part| plain_runs(part)).max_by_key(|run| run.len());
-                let needle = SearchStrings::in_any_case(longest.unwrap_or_default().as_bytes());
-                needle.iter().try_for_each(|needle| chunk.records.retain_any(needle, rows))?;
-                let passes = |value: &str| test.passes(value);
-                let has = |line: &str| {
-                    if is_json(line.as_bytes()) {
-                        has_member(line, name, &passes)
-                    } else {
-                        has_listed_pair(line, name, &passes)
-                    }
-                };
-                retain_lines(chunk.records, rows, has)?;
-            }
+            Self::Member(name, test) => retain_by_member(chunk.records, name, test, rows)?,
             Self::Value(value) => value.retain(chunk, rows)?,
         }
         Ok(())
@@ -225,6 +212,34 @@ impl Term {
             }
         }
     }
+}
+
+/// See [`SearchExpr::Member`].
+fn retain_by_member(
+    records: &RecordReader,
+    name: &str,
+    test: &CompiledTest,
+    rows: &mut RowSelection,
+) -> Result<(), BlockError> {
+    let (passes, mut others) = (|value: &str| test.passes(value), rows.clone());
+    for (at, _) in name.match_indices('_') {
+        let has = |value: &str| value.starts_with('[') && has_member(value, &name[at + 1..], &passes);
+        remove(&mut others, |hits| retain_by_field(records, &|field| is_key_of(field, &name[..at]), &has, hits))?;
+    }
+    remove(&mut others, |hits| {
+        let longest = test.parts().iter().flat_map(|part| plain_runs(part)).max_by_key(|run| run.len());
+        let needle = SearchStrings::in_any_case(longest.unwrap_or_default().as_bytes());
+        needle.iter().try_for_each(|needle| records.retain_any(needle, hits))?;
+        retain_lines(records, hits, |line| {
+            if is_json(line.as_bytes()) {
+                has_member(line, name, &passes)
+            } else {
+                listed_values(line, name).any(passes)
+            }
+        })
+    })?;
+    *rows = rows.without(&others);
+    Ok(())
 }
 
 /// Removes from `rows` those that `retain` keeps.

@@ -24,6 +24,7 @@ pub(super) enum CompiledTest {
     /// The parts between the wildcards, with their case folded.
     Fits(Vec<String>),
     Any(Box<Self>),
+    Both(Box<[Self; 2]>),
     OneOf(Vec<String>),
     Regex(Regex),
     Compare(LabelTest),
@@ -50,6 +51,10 @@ impl CompiledTest {
         Ok(match test {
             ValueTest::Fits(parts) => Self::Fits(folded(parts)),
             ValueTest::Any(test) => Self::Any(Box::new(Self::new(*test)?)),
+            ValueTest::Both(tests) => {
+                let [one, other] = *tests;
+                Self::Both(Box::new([Self::new(one)?, Self::new(other)?]))
+            }
             ValueTest::OneOf(values) => Self::OneOf(values),
             ValueTest::Regex(pattern) => Self::Regex(line_regex(&pattern)?),
             ValueTest::Address(range) => Self::Compare(LabelTest::Ip { negative: false, range }),
@@ -63,6 +68,7 @@ impl CompiledTest {
         match self {
             Self::Fits(parts) => fits(value, parts),
             Self::Any(test) => any_passes(value, &|value| test.passes(value)),
+            Self::Both(tests) => tests.iter().all(|test| test.passes(value)),
             Self::Regex(regex) => regex.is_match(value),
             Self::OneOf(values) => values.iter().any(|wanted| wanted == value),
             Self::Compare(test) => test.verdict(value) == Verdict::Passes,
@@ -74,7 +80,7 @@ impl CompiledTest {
         match self {
             Self::Fits(parts) => parts,
             Self::Any(test) => test.parts(),
-            Self::OneOf(_) | Self::Regex(_) | Self::Compare(_) => &[],
+            Self::Both(_) | Self::OneOf(_) | Self::Regex(_) | Self::Compare(_) => &[],
         }
     }
 
@@ -82,19 +88,37 @@ impl CompiledTest {
         self.parts().len() > 1 && self.parts().iter().all(String::is_empty)
     }
 
-    fn retain_by_field(
-        &self,
-        records: &RecordReader,
-        is_wanted: &dyn Fn(&str) -> bool,
-        rows: &mut RowSelection,
-    ) -> Result<(), BlockError> {
-        if rows.is_empty() || !records.has_field(is_wanted)? {
-            rows.clear();
-            return Ok(());
-        }
-        let mut mapper = TestMapper { test: self, exceptions: None };
-        retain_passing(rows, |list, verdicts| records.map_field(list, is_wanted, &mut mapper, verdicts))
+    /// Returns `None` if the test needs the number's text.
+    #[inline]
+    fn passes_number(&self, value: f64) -> Option<bool> {
+        let compare = |test: &Self| {
+            if let Self::Compare(LabelTest::Number(op, with)) = test { Some(op.evaluate(&value, with)) } else { None }
+        };
+        let test = if let Self::Any(test) = self { test } else { self };
+        if let Self::Both(tests) = test { Some(compare(&tests[0])? && compare(&tests[1])?) } else { compare(test) }
     }
+}
+
+/// Keeps the rows in which a wanted field passes.
+pub(super) fn retain_by_field(
+    records: &RecordReader,
+    is_wanted: &dyn Fn(&str) -> bool,
+    passes: &dyn Fn(&str) -> bool,
+    rows: &mut RowSelection,
+) -> Result<(), BlockError> {
+    struct TextMapper<'a>(&'a dyn Fn(&str) -> bool);
+    impl ValueMapper for TextMapper<'_> {
+        type Output = Option<bool>;
+
+        fn text(&mut self, value: &str) -> Option<bool> {
+            (!value.is_empty()).then(|| self.0(value))
+        }
+    }
+    if rows.is_empty() || !records.has_field(is_wanted)? {
+        rows.clear();
+        return Ok(());
+    }
+    retain_passing(rows, |list, verdicts| records.map_field(list, is_wanted, &mut TextMapper(passes), verdicts))
 }
 
 impl ValueTerm {
@@ -110,7 +134,9 @@ impl ValueTerm {
             ValueTest::Any(test) => {
                 (None, if let ValueTest::Fits(parts) = &**test { parts.join(" ") } else { String::new() })
             }
-            ValueTest::Compare(..) | ValueTest::Regex(_) | ValueTest::Address(_) => (None, String::new()),
+            ValueTest::Both(_) | ValueTest::Compare(..) | ValueTest::Regex(_) | ValueTest::Address(_) => {
+                (None, String::new())
+            }
         };
         // An underscore may stand for any character or join nested keys, and JSON may spell the rest with escapes.
         let spelled = unextracted(&name).unwrap_or(&name).split('_').max_by_key(|run| run.len()).unwrap_or_default();
@@ -182,12 +208,13 @@ impl ValueTerm {
         chunk: &mut SearchedChunk<'_>,
         rows: &mut RowSelection,
     ) -> Result<(), BlockError> {
-        self.test.retain_by_field(chunk.records, &|field| is_numbered(field, &self.name), rows)?;
-        CompiledTest::Fits(vec![String::new(); 2]).retain_by_field(
+        retain_by_field(
             chunk.records,
-            &|field| is_key_of(field, ascii),
+            &|field| is_numbered(field, &self.name),
+            &|value| self.test.passes(value),
             rows,
-        )
+        )?;
+        retain_by_field(chunk.records, &|field| is_key_of(field, ascii), &|_| true, rows)
     }
 
     /// Keeps the rows with a passing label or field under the ASCII name, unless another name of the record may have given it that value.
@@ -202,15 +229,15 @@ impl ValueTerm {
             rows.clear();
             return Ok(());
         }
-        let records = chunk.records;
+        let (records, passes) = (chunk.records, |value: &str| self.test.passes(value));
         let has_label =
             |stream: u32| records.streams()[stream as usize].labels.get(ascii).is_some_and(|it| self.test.passes(it));
         let mut others: RowSelection =
             records.by_stream(rows).filter(|(stream, _)| !has_label(*stream)).map(|(_, run)| run).collect();
-        remove(&mut others, |hits| self.test.retain_by_field(records, &|field| field == ascii, hits))?;
+        remove(&mut others, |hits| retain_by_field(records, &|field| field == ascii, &passes, hits))?;
         *rows = rows.without(&others);
         remove(rows, |hits| {
-            self.test.retain_by_field(records, &|field| field != ascii && is_key_of(field, ascii), hits)
+            retain_by_field(records, &|field| field != ascii && is_key_of(field, ascii), &passes, hits)
         })?;
         remove(rows, |hits| retain_passing(hits, |list, verdicts| self.map_keys(ascii, chunk, list, verdicts)))
     }
@@ -309,9 +336,7 @@ impl ValueMapper for TestMapper<'_> {
 
     #[inline]
     fn number(&mut self, value: f64) -> Option<Option<bool>> {
-        let test = if let CompiledTest::Any(test) = self.test { test } else { self.test };
-        let CompiledTest::Compare(LabelTest::Number(op, with)) = test else { return None };
-        Some(Some(op.evaluate(&value, with)))
+        self.test.passes_number(value).map(Some)
     }
 
     fn exceptions(&self) -> Option<(&[String], Option<bool>)> {
