@@ -436,7 +436,9 @@ async fn a_pair_is_not_part_of_a_longer_one_and_members_of_lists_can_be_compared
         "at api.example:443/x|id=auth0|ok",
         "op=x,took=900,ok=1",
         "took=800,op=x",
-        r#"{"items":[{"took":700}],"took":[600],"ips":["10.1.2.3"]}"#,
+        r#"{"items":[{"took":700}],"took":[600],"ips":["10.1.2.3"],"n":[1,700]}"#,
+        "ERROR:django.request:paid order:1001-2 system:serviceaccount:dns",
+        "Order(qty=3, name='ann', total=1900) code=500; order:1001",
     ];
     let record =
         |(age, line): (i64, &str)| (r#"{service_name="shop"}"#.to_owned(), now() - age * SECOND, line.to_owned());
@@ -448,9 +450,30 @@ async fn a_pair_is_not_part_of_a_longer_one_and_members_of_lists_can_be_compared
         ("id=auth0", &[3]),
         ("took:>100", &[4, 5, 6]),
         ("took:9*", &[4]),
+        ("ERROR:django system:serviceaccount order:1001-*", &[7]),
+        ("order:1001", &[8]),
+        ("qty:>2 name:ann total>100 code:500", &[8]),
         ("items.took:>650 ips:ip(10.1.0.0/16)", &[6]),
     ] {
         let expected = Vec::from_iter(expected.iter().map(|at| texts[*at]));
         assert_eq!(lines(&world.url(1), &format!("search {search} --raw")).await, expected, "{search}");
     }
+    let url = world.url(1);
+    let split = r#"{"msg":"split","users":[{"name":"ann","n":1},{"n":700}]}"#;
+    assert!(world.post(1, "/api/v1/records", "application/x-ndjson", split).await.status.is_success());
+    assert_eq!(lines(&url, "search users.name:ann users.n:>600 --raw").await, ["split"]);
+    for (search, count) in [("n:[500 TO 600] OR users.n:[500 TO 600]", "0"), ("n:[600 TO 800]", "1")] {
+        assert_eq!(world.run(&["search", search, "--count", "--node", &url]).await.trim(), count);
+    }
+    assert!(lines(&url, "search ok=1 -o csv --columns took").await[1].trim_end().ends_with(",900"));
+    assert!(run(&url, "search took:>750 --values took").await.errors.contains("records lack a value for took"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn context_stays_within_a_pod_that_only_the_line_names() {
+    let world = single_node().await;
+    let line = |at: i64| format!(r#"{{"log":"line{at}","kubernetes":{{"pod_name":"p{}"}}}}"#, at % 2);
+    push(&world, "fake", (0..5).map(|at| (r#"{service_name="shop"}"#.to_owned(), now() - (9 - at) * SECOND, line(at))))
+        .await;
+    assert_eq!(lines(&world.url(1), "search line2 -C 1 --raw --direction forward").await, [0, 2, 4].map(line));
 }

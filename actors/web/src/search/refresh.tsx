@@ -6,7 +6,7 @@ import { pending } from "../api";
 
 const SECONDS: Record<string, number> = { "10s": 10, "1m": 60, "5m": 300 };
 
-/** Skips a turn while the last run goes on, or while the user reads a line or uses a dialog. */
+/** Skips a turn while the last run goes on, or while the user reads a line, has scrolled, types or uses a dialog. */
 export function useRefresh(again: () => void): void {
   const seconds = SECONDS[address.value.refresh ?? ""];
   useEffect(() => {
@@ -16,7 +16,8 @@ export function useRefresh(again: () => void): void {
       pending.requests > 0 ||
       address.value.line ||
       address.value.tail ||
-      document.querySelector("dialog[open]");
+      document.querySelector("dialog[open], .choices input:focus") ||
+      [...document.querySelectorAll(".scroll")].some(({ scrollTop }) => scrollTop > 0);
     const timer = setInterval(() => isBusy() || again(), 1000 * seconds);
     return () => clearInterval(timer);
   }, [seconds]);

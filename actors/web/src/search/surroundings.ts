@@ -23,15 +23,17 @@ const sourceOf = ({ labels }: Line): Labels =>
   Object.fromEntries(Object.entries(labels).filter(([name]) => !LEVEL_LABEL.test(name) && !name.startsWith("__")));
 
 export function scopesOf(line: Line): Scope[] {
-  const { labels, fields } = line;
+  const { labels, fields, keys } = line;
   const source = sourceOf(line);
   const host = HOST_NAMES.find((name) => labels[name] || fields[name]) ?? "";
   // A label filter also finds the services that send the host as a field, or under another name.
   const onHost = (value: string) => `| ${HOST_NAMES.map((name) => `${name}=${quote(value)}`).join(" or ")}`;
   const [hostName, { service_name }] = [labels[host] || fields[host], labels];
   // Replicas that send their pod or host as a field share a stream.
-  const own = POD_NAMES.find((name) => labels[name] || fields[name]) ?? host;
-  const replica = fields[own] && !labels[own] ? `| ${own}=${quote(fields[own])}` : "";
+  const pod = POD_NAMES.find((name) => labels[name] || fields[name] || keys[name]);
+  const own = pod ?? host;
+  const value = fields[own] || (pod && keys[pod]);
+  const replica = value && !labels[own] ? `${fields[own] ? "" : "| extract() "}| ${own}=${quote(value)}` : "";
   return [
     { title: "This source", labels: source, exact: true, stage: replica },
     ...(hostName ? [{ title: `Host ${hostName}`, stage: onHost(hostName) }] : []),

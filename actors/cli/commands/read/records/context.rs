@@ -76,8 +76,11 @@ impl Source {
     fn of(record: &Record, scope: ContextScope) -> Self {
         let by_label = |name: &str| Some(selector([(name, record.labels.get(name)?.as_str())]));
         let stage = |name: &str| {
-            let matcher = selector([(name, record.fields.get(name)?.as_str())]);
-            Some(format!(" | {}", &matcher[1..matcher.len() - 1]))
+            let of_line =
+                || record.keys.get(name).filter(|_| REPLICA_NAMES.contains(&name)).map(|key| (" | extract()", key));
+            let (parser, value) = record.fields.get(name).map(|field| ("", field)).or_else(of_line)?;
+            let matcher = selector([(name, value.as_str())]);
+            Some(format!("{parser} | {}", &matcher[1..matcher.len() - 1]))
         };
         let by_field = |name: &str| Some(format!("{ALL_STREAMS}{}", stage(name)?));
         let replica = || {
