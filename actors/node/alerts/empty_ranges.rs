@@ -24,7 +24,7 @@ struct Probe {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct EmptyRanges(Mutex<BTreeMap<(Option<Arc<str>>, ShardId), Probe>>);
+pub(super) struct EmptyRanges(Mutex<BTreeMap<(Arc<str>, ShardId), Probe>>);
 
 impl EmptyRanges {
     /// Returns the first offset of `wanted` or beyond at which `scope` may have a record.
@@ -36,7 +36,7 @@ impl EmptyRanges {
         wanted: Range<u64>,
     ) -> u64 {
         let Ok(deletes) = alerts.context.active_deletes().map(|active| active.version) else { return wanted.start };
-        let (key, from) = ((scope.tenant.clone(), shard), wanted.start);
+        let (key, from) = ((scope.tenant.clone().unwrap_or_default(), shard), wanted.start);
         let known = |probe: &Probe| match &probe.empty {
             _ if probe.deletes != deletes || probe.restrictions != scope.restrictions => None,
             Some(empty) => empty.contains(&from).then_some(empty.end),

@@ -111,6 +111,25 @@ impl<T> Entries<T> {
         self.bytes_by_tenant.extend((rest > 0).then_some((key.tenant, rest)));
     }
 
+    /// Evicts the least recently used objects of other tenants, except those in use, whose memory would stay.
+    ///
+    /// A tenant that exceeds the capacity alone yields only to another such tenant. Otherwise it and a small one would take turns to compile.
+    fn make_room(&mut self, tenant: &str, bytes: u64, capacity: u64) {
+        let is_small = self.bytes_by_tenant.get(tenant).copied().unwrap_or(0) + bytes <= capacity;
+        let mut spared = self.bytes_by_tenant.clone();
+        spared.retain(|_, bytes| is_small && *bytes > capacity);
+        let may_go = |entry: &&Entry<T>| {
+            let is_used = entry.outcome.as_ref().is_ok_and(|object| Arc::strong_count(object) > 1);
+            entry.key.tenant != tenant && !spared.contains_key(&entry.key.tenant) && !is_used
+        };
+        while (self.memory.bytes() + bytes > capacity + spared.values().sum::<u64>()
+            || spared.is_empty() && bytes > self.memory.pool().available())
+            && let Some(oldest) = self.by_name.values().filter(may_go).min_by_key(|it| it.used_at)
+        {
+            self.remove(&oldest.key.name.clone());
+        }
+    }
+
     fn insert(&mut self, entry: Entry<T>) {
         self.remove(&entry.key.name);
         self.memory.force_resize(self.memory.bytes() + entry.bytes);
@@ -208,12 +227,8 @@ impl<T> CompiledCache<T> {
             tracing::error!(name: "object_unusable", tenant, what, "cannot compile a stored object; its tenant's requests say why");
         }
         let entries = &mut *lock_unpoisoned(&self.entries);
-        while self.kind.retention == Retention::Evicted
-            && (entries.memory.bytes() + bytes > self.kind.capacity || bytes > entries.memory.pool().available())
-            && let Some(oldest) =
-                entries.by_name.values().filter(|it| it.key.tenant != key.tenant).min_by_key(|it| it.used_at)
-        {
-            entries.remove(&oldest.key.name.clone());
+        if self.kind.retention == Retention::Evicted {
+            entries.make_room(&key.tenant, bytes, self.kind.capacity);
         }
         entries.insert(Entry { key, bytes, used_at: entries.uses, outcome: outcome.clone() });
         outcome
@@ -308,5 +323,21 @@ mod tests {
             [true, false, true, false]
         );
         assert_eq!(pool.used(), 80);
+    }
+
+    #[test]
+    fn neither_an_object_in_use_nor_a_tenant_above_the_capacity_is_evicted_by_a_small_one() {
+        let cache = cache(&MemoryPool::new(100), 100, Retention::Evicted);
+        let is_kept = |tenant| cache.get(&key(tenant, tenant, 1), Room::Stored).is_some();
+        let used = cache.get_or_compile(key("used", "used", 1), Room::Stored, || budget::spend(10)).unwrap();
+        assert!([("large", 150), ("a", 10), ("b", 10)].iter().all(|(name, bytes)| store(
+            &cache,
+            key(name, name, 1),
+            *bytes
+        )));
+        assert_eq!(["used", "large", "a", "b"].map(is_kept), [true; 4]);
+        drop(used);
+        assert!(store(&cache, key("other", "other", 1), 150));
+        assert_eq!(["used", "large", "other"].map(is_kept), [false, false, true]);
     }
 }
