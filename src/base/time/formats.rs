@@ -531,10 +531,17 @@ impl<'a> TimestampParser<'a> {
     ) -> Option<TimestampParts> {
         let nanos = self.fraction();
         let half = self.meridiem();
+        // These are AM and PM in Vietnamese, or countries.
+        if hour <= 12
+            && date.is_unordered
+            && matches!(self.0, [b' ', b'S', b'A', rest @ ..] | [b' ', b'C', b'H', rest @ ..] if ends_word(rest))
+        {
+            return None;
+        }
         if half.is_none()
             && hour <= 12
             && let Some(is_afternoon) =
-                leading_half.or_else(|| self.trailing_east_asian_half()).or_else(|| self.local_half(&date))
+                leading_half.or_else(|| self.trailing_east_asian_half()).or_else(|| self.local_half())
         {
             hour = hour % 12 + if is_afternoon { 12 } else { 0 };
         }
@@ -600,13 +607,11 @@ impl<'a> TimestampParser<'a> {
         half
     }
 
-    /// Parses AM or PM in Vietnamese, Greek, Arabic or Turkish. After an ISO date, `CH` and `SA` are rather countries.
-    fn local_half(&mut self, date: &TimestampParts) -> Option<bool> {
-        const HALVES: [&str; 8] = ["SA", "CH", "πμ", "μμ", "ص", "م", "ÖÖ", "ÖS"];
-        let text = self.0.strip_prefix(b" ").filter(|_| date.is_unordered)?;
-        let after = |half: &str| {
-            text.strip_prefix(half.as_bytes()).filter(|rest| matches!(rest, [] | [b' ' | b']' | b'\t', ..]))
-        };
+    /// Parses AM or PM in Greek, Arabic or Turkish.
+    fn local_half(&mut self) -> Option<bool> {
+        const HALVES: [&str; 6] = ["πμ", "μμ", "ص", "م", "ÖÖ", "ÖS"];
+        let text = self.0.strip_prefix(b" ")?;
+        let after = |half: &str| text.strip_prefix(half.as_bytes()).filter(|rest| ends_word(rest));
         let (at, rest) = HALVES.into_iter().enumerate().find_map(|(at, half)| Some((at, after(half)?)))?;
         self.0 = rest;
         Some(at % 2 == 1)
@@ -730,6 +735,10 @@ impl<'a> TimestampParser<'a> {
     fn peek_word(&self) -> &'a [u8] {
         TimestampParser(self.0).word()
     }
+}
+
+fn ends_word(rest: &[u8]) -> bool {
+    matches!(rest, [] | [b' ' | b']' | b'\t', ..])
 }
 
 fn is_full_name(word: &[u8]) -> bool {

@@ -240,7 +240,7 @@ fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<LevelEvidence> {
     // A thread or a logger, as in `[alert] INFO sent`.
     let next = after.strip_prefix(b"] ").and_then(|rest| rest.split(|byte| *byte == b' ').next());
     let is_level = |next: &[u8]| next.iter().all(u8::is_ascii_uppercase) && LogSeverity::of_word(next).is_some();
-    if !is_usual && !is_upper_case && next.is_some_and(is_level) {
+    if !is_usual && word[0].is_ascii_lowercase() && next.is_some_and(is_level) {
         return None;
     }
     let is_quoted = || is_in_quotes(before);
