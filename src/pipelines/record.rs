@@ -170,26 +170,23 @@ impl PipelineRecord {
         self.labels = Labels::new(pairs);
     }
 
-    /// Changes or removes each label that repeats a sent field under its ASCII name, such as `__`, as the stages did with the field.
-    pub(crate) fn update_respelled_labels(&mut self, sent: &Record) {
+    /// A label such as `__` repeats a field under its ASCII name. If the stages have changed or removed one, the other loses the value too.
+    pub(crate) fn align_respelled_labels(&mut self, sent_labels: &Labels, sent: &Record) {
         for (name, value) in sent.metadata.iter().filter(|(name, _)| !name.as_bytes().is_ascii()) {
             let (name, label) = (sent_name(name.as_str()), label_name(sent_name(name.as_str())));
-            if self.labels.get(&label) != Some(value.as_str()) {
-                continue;
-            }
-            // A query may have numbered or respelled the field, or another one may have the same label.
-            let is_kept = self
-                .record
-                .metadata
-                .iter()
-                .any(|(own, kept)| kept == value && label_name(sent_name(own.as_str())) == label);
-            if !is_kept {
-                let (old, new) =
-                    (self.labels.clone(), self.field_index(name).map(|at| self.record.metadata[at].1.clone()));
+            // A query may have numbered or respelled the field.
+            let is_copy =
+                |(own, kept): &(SharedText, SharedText)| kept == value && label_name(sent_name(own.as_str())) == label;
+            let old = self.labels.clone();
+            let has_field = self.record.metadata.iter().any(is_copy);
+            if old.get(&label) == Some(value.as_str()) && !has_field {
+                let new = self.field_index(name).map(|at| self.record.metadata[at].1.clone());
                 let new = new.as_ref().map(SharedText::as_str).filter(|new| new.len() <= LABEL_VALUE_BYTES_MAX);
                 self.relabel(
                     old.iter().map(|(own, value)| (own, if own == label { new.unwrap_or("") } else { value })),
                 );
+            } else if old.get(&label) != Some(value.as_str()) && sent_labels.get(&label) == Some(value.as_str()) {
+                self.record.metadata.retain(|field| !is_copy(field));
             }
         }
     }

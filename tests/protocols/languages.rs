@@ -197,7 +197,7 @@ async fn a_name_finds_what_0_2_has_numbered_and_not_another_name_with_its_ascii_
     let body = [
         json!({ "message": "numbered", "用户": "乙", "城市_2": "上海" }),
         json!({ "message": "sent so", "城市_2": "上海" }),
-        json!({ "message": "label", "labels": { "环境": "上海" } }),
+        json!({ "message": "label", "labels": { "环境": "上海", "地方": "北京" } }),
         json!({ "message": r#"{"地区":"上海"}"#, "__": "上海" }),
         json!({ "message": "unknown", "__": "7" }),
     ];
@@ -214,14 +214,15 @@ async fn a_label_whose_name_has_lost_its_letters_is_redacted_and_dropped_with_it
     let world = sales().await;
     let (url, stage) = (
         format!("{}/api/v1/pipeline", world.url(1)),
-        "[[stages]]\nkind = 'redact'\nfields = ['手机']\n[[stages]]\nkind = 'logql'\nquery = '| drop 身份证'",
+        "[[stages]]\nkind = 'redact'\nfields = ['手机']\n[[stages]]\nkind = 'logql'\nquery = '| drop 身份证, t_l'",
     );
     assert!(world.client.request(hyper::Method::PUT, &url, &[], stage.into()).await.unwrap().status.is_success());
     let body =
-        json!({ "message": "called", "labels": { "手机": "138", "身份证": "110", "所在城市": "北京" } }).to_string();
+        json!({ "message": "called", "labels": { "手机": "138", "身份证": "110", "tél": "06", "所在城市": "北京" } })
+            .to_string();
     assert!(world.post(1, "/api/v1/records", "application/x-ndjson", body).await.status.is_success());
-    let csv = run(&world, &["search", "called", "-o", "csv", "--columns", "手机,__,___,____"]).await;
-    assert!(csv.ends_with(",[REDACTED],[REDACTED],,北京\r\n"), "{csv}");
+    let csv = run(&world, &["search", "called", "-o", "csv", "--columns", "手机,__,___,tél,____"]).await;
+    assert!(csv.ends_with(",[REDACTED],[REDACTED],,,北京\r\n"), "{csv}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -533,7 +533,7 @@ fn a_value_is_replaced_if_another_member_or_element_has_its_secret_name() {
 }
 
 #[test]
-fn secrets_are_replaced_in_the_notations_of_go_erlang_and_clojure() {
+fn secrets_are_replaced_in_the_notations_of_go_gson_erlang_and_clojure() {
     for (line, expected) in [
         ("dial app:a@b/c@tcp(db:3306)/x, then root@tcp(db)/x", "dial app:#@tcp(db:3306)/x, then root@tcp(db)/x"),
         (
@@ -552,6 +552,12 @@ fn secrets_are_replaced_in_the_notations_of_go_erlang_and_clojure() {
             r#"{:db/password "a", :password 12 :x 1} {"password" "b"}"#,
             r##"{:db/password "#", :password # :x 1} {"password" "#"}"##,
         ),
+        (
+            "code:1045,order:A17 mysql://app:p|w@tcp(db) app:p:w@tcp(db)",
+            "code:1045,order:A17 mysql://app:#@tcp(db) app:#@tcp(db)",
+        ),
+        (r"?u\u003da\u0026password\u003db\u0026c\u003d1", r"?u\u003da\u0026password\u003d#\u0026c\u003d1"),
+        (r"pg://app:a\u003d\u003d@db/x app:a\u0026b@tcp(db)", "pg://app:#@db/x app:#@tcp(db)"),
         ("【password】：a1 {:password \"a b\", :x 1}", "【password】：# {:password \"#\", :x 1}"),
         (
             r#"[{password,"a b"},{password, <<"c">>}] {password, user}"#,

@@ -28,9 +28,12 @@ const TOKENS: [&str; 4] = [
         r"|Basic +(?P<secret2>[A-Za-z0-9+/]+[A-Z][A-Za-z0-9+/]{4,}=*|[A-Za-z0-9+/]{2,}=+)",
     ),
     // After the colon, digits up to a slash or a query are a port.
-    r#":(?://|\\/\\/)[^\s:/@"\\]*:(?P<secret>[^\s/?#"\\]+|\d*[^\s\d/?#"\\@](?:[^\s"\\@]|\\/)*)@"#,
-    // The address of a MySQL server, as Go's driver spells it.
-    r"\b[A-Za-z_]\w*:(?P<secret>[!#-\[\]-{}~]+)@tcp\(",
+    r#":(?://|\\/\\/)[^\s:/@"\\]*:(?P<secret>(?:[^\s/?#"\\]|\\u00)+|\d*[^\s\d/?#"\\@](?:[^\s"\\@]|\\/|\\u00)*)@"#,
+    // The address of a MySQL server, as Go's driver spells it. A password with a colon must not look like a list or a URL.
+    concat!(
+        r#"\b[A-Za-z_]\w*:(?P<secret>(?:[^[:^graph:]"\\:]|\\u00)+"#,
+        r#"|[^[:^graph:]"\\,;|/](?:[^[:^graph:]"\\,;|]|\\u00)*)@tcp\("#,
+    ),
 ];
 
 /// Returns true if the line looks like one from the body of a PEM or OpenSSH key, which a reader of files makes a record of its own.

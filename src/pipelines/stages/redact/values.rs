@@ -8,7 +8,8 @@ use super::escapes::first_character;
 use super::keys::{FILLER_BYTES_MAX, QUOTES, has_suffix, is_in_name, prefix_length, run_length, skip};
 use super::{JsonStrings, php};
 
-const SEPARATORS: [&[u8]; 8] = [b"=>", b"=", b":", b"%3D", b"%3A", "：".as_bytes(), "＝".as_bytes(), br"\uff1a"];
+const SEPARATORS: [&[u8]; 9] =
+    [b"=>", b"=", br"\u003d", b":", b"%3D", b"%3A", "：".as_bytes(), "＝".as_bytes(), br"\uff1a"];
 const CLOSING_BRACKETS: [&[u8]; 5] = [b"]", b"%5D", b">>", "】".as_bytes(), "」".as_bytes()];
 /// What Python, Rust and Erlang print before the quote of a value.
 const WRAPPERS: [&[u8]; 8] = [b"<<", b"Some(", b"String(", b"b", b"u", b"N", b"E", b"_binary"];
@@ -140,7 +141,8 @@ fn value_after(text: &[u8], key: Range<usize>, strays: &mut usize) -> Option<Ran
         return None;
     }
     // In `password= next=1` the value is empty.
-    let spaces: &[&[u8]] = if separator == b"=" && spaced == closed { &[] } else { &[b" ", b"\t"] };
+    let spaces: &[&[u8]] =
+        if [&b"="[..], br"\u003d"].contains(&separator) && spaced == closed { &[] } else { &[b" ", b"\t"] };
     let start = skip(text, spaced + separator.len(), spaces);
     let start = after_wrapper(text, start);
     if text.get(start) == Some(&b'`') && continues_literal(text, end_of_quoted(text, start + 1, b"`") + 1).is_some() {
@@ -458,7 +460,7 @@ pub(super) fn end_of_brackets(text: &[u8], mut at: usize, is_in_string: bool) ->
 fn end_of_bare(text: &[u8], mut at: usize, kind: BareValue) -> usize {
     let starts_a_pair = |rest: &[u8]| {
         let name = run_length(rest, |byte| is_in_name(byte) || b"%[]".contains(byte));
-        name > 0 && rest.get(name) == Some(&b'=')
+        name > 0 && prefix_length(&rest[name..], &[b"=", br"\u003d"]).is_some()
     };
     let ends_clause = |rest: &[u8]| {
         first_character(rest).filter(|(mark, _)| CLAUSE_ENDS.contains(mark)).is_some_and(|(_, length)| {
@@ -479,6 +481,7 @@ fn end_of_bare(text: &[u8], mut at: usize, kind: BareValue) -> usize {
             rest @ [b'\\' | 0xe3 | 0xef, ..] if ends_clause(rest) => return at,
             [0x80..=0xff, ..] if kind == BareValue::Ascii => return at,
             [b'&' | b';' | b',', rest @ ..] if starts_a_pair(rest) => return at,
+            rest @ [b'\\', ..] if rest.strip_prefix(br"\u0026").is_some_and(starts_a_pair) => return at,
             [b',' | b'}' | b']' | b'\\', ..] if kind == BareValue::Json => return at,
             [b'%', b'2', b'6', ..] if kind == BareValue::Encoded => return at,
             [b'\\', _, ..] => 2,
