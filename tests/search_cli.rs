@@ -439,6 +439,7 @@ async fn a_pair_is_not_part_of_a_longer_one_and_members_of_lists_can_be_compared
         r#"{"items":[{"took":700}],"took":[600],"ips":["10.1.2.3"],"n":[1,700]}"#,
         "ERROR:django.request:paid order:1001-2 system:serviceaccount:dns",
         "Order(qty=3, name='ann', total=1900) code=500; order:1001",
+        r#"User(id=7, name='Ann Lee') {job="api gateway"} Paid(sum=1,250.00, rows=1,204)"#,
     ];
     let record =
         |(age, line): (i64, &str)| (r#"{service_name="shop"}"#.to_owned(), now() - age * SECOND, line.to_owned());
@@ -452,6 +453,8 @@ async fn a_pair_is_not_part_of_a_longer_one_and_members_of_lists_can_be_compared
         ("took:9*", &[4]),
         ("ERROR:django system:serviceaccount order:1001-*", &[7]),
         ("order:1001", &[8]),
+        ("name=Ann OR job:api OR sum<100 OR rows=1", &[8]),
+        ("name:*lee job:*gateway", &[9]),
         ("qty:>2 name:ann total>100 code:500", &[8]),
         ("items.took:>650 ips:ip(10.1.0.0/16)", &[6]),
     ] {
@@ -466,7 +469,7 @@ async fn a_pair_is_not_part_of_a_longer_one_and_members_of_lists_can_be_compared
         assert_eq!(world.run(&["search", search, "--count", "--node", &url]).await.trim(), count);
     }
     assert!(lines(&url, "search ok=1 -o csv --columns took").await[1].trim_end().ends_with(",900"));
-    assert!(run(&url, "search took:>750 --values took").await.errors.contains("records lack a value for took"));
+    assert!(run(&url, "search took:>750 --values took").await.errors.contains("took is missing or misread"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -39,8 +39,9 @@ pub(super) fn matches(search: &SearchExpr, record: &ReferenceRecord) -> bool {
         }
         SearchExpr::Pattern(pattern) => fits_pattern(&record.line, pattern),
         SearchExpr::Value { name, test, otherwise } => match value(record, name) {
-            Some(value) => satisfies(&value, test),
-            None => otherwise.as_ref().is_some_and(|otherwise| matches(otherwise, record)),
+            Some(value) if satisfies(&value, test) => true,
+            Some(value) if !is_cut(&value, test) || record.labels.contains_key(name) => false,
+            Some(_) | None => otherwise.as_ref().is_some_and(|otherwise| matches(otherwise, record)),
         },
     }
 }
@@ -93,7 +94,8 @@ fn has_pair(text: &str, pair: &str) -> bool {
         () => (if regex("^[^:]*:[0-9]*$").is_match(pair) { "-" } else { ".-" }, ".-@+%'"),
     };
     let is_joined = |rest: &str| {
-        regex(r"^(,[0-9]|\|[0-9a-z])[^=\s]*(\s|$)").is_match(rest) && text.matches(&rest[..1]).count() == 1
+        regex("[0-9]$").is_match(pair) && regex("^,[0-9]").is_match(rest)
+            || regex(r"^\|[0-9a-z][^=\s]*(\s|$)").is_match(rest) && text.matches('|').count() == 1
     };
     text.match_indices(pair).any(|(at, _)| {
         let before = Vec::from_iter(text[..at].chars().rev().take(2));
@@ -103,13 +105,21 @@ fn has_pair(text: &str, pair: &str) -> bool {
     })
 }
 
+fn is_cut(value: &str, test: &ValueTest) -> bool {
+    matches!(test, ValueTest::Any(_)) && regex("^'[^']*$").is_match(value)
+}
+
 fn listed_pairs(line: &str) -> Vec<(String, String)> {
-    let pattern = regex(r"[,;，(\[{][\pL\pN_.-]+=[^\s,;，()\[\]{}]+");
-    let pairs = pattern.find_iter(line).filter_map(|found| line[found.range()].split_once('='));
-    let pair = |(key, value): (&str, &str)| {
-        (field_name(&String::from_iter(key.chars().skip(1))).into_owned(), value.trim_matches(['\'', '"']).to_owned())
+    let pair = |(at, _): (usize, &str)| {
+        let (before, rest) = (&line[..at], &line[at + 1..]);
+        let key = regex(r"[\pL\pN_.-]+$").find(before)?.range();
+        (regex(r"[,;，(\[{]$").is_match(&before[..key.start]) || rest.starts_with('\'')).then_some(())?;
+        let quoted = regex(r#"^('[^']*'|"[^"]*")"#).find(rest).map(|found| &rest[1..found.end() - 1]);
+        let bare = regex(r"^([0-9](,[0-9])+|[^\s,;，)\]}])+").find(rest).map(|found| &rest[found.range()]);
+        let value = if rest.starts_with(['\'', '"']) { quoted } else { bare };
+        Some((field_name(&before[key]).into_owned(), value.filter(|value| !value.is_empty())?.to_owned()))
     };
-    pairs.map(pair).filter(|(_, value)| !value.is_empty()).collect()
+    line.match_indices('=').filter_map(pair).collect()
 }
 
 /// Returns the path and the text of each scalar in a JSON text that has an array.
@@ -206,7 +216,9 @@ fn satisfies(value: &str, test: &ValueTest) -> bool {
             let elements = members(value).into_iter().filter(|(path, _)| path.is_empty() && value.starts_with('['));
             let is_listed = regex(r"^[^,;，]*[,;，]([\pL\pN_.-]+=|$)").is_match(value);
             let own = value.split([',', ';', '，']).next().filter(|_| is_listed).unwrap_or(value);
-            let own = Some(own.trim_end_matches([')', ']', '}']).trim_matches('\'')).filter(|own| !own.is_empty());
+            let own = own.trim_end_matches([')', ']', '}']);
+            let own = if regex("(?s)^'.*'$").is_match(own) { &own[1..own.len() - 1] } else { own };
+            let own = Some(own).filter(|own| !own.is_empty());
             let mut values =
                 elements.map(|(_, element)| element).chain(own.into_iter().chain([value]).map(str::to_owned));
             values.any(|value| satisfies(&value, test))

@@ -36,7 +36,8 @@ pub enum SearchExpr {
     ///
     /// The value is the first that is not empty of: the stream label, the last field with that name in either spelling, and the first such key
     /// that `| extract()` finds in the line. For a name beyond ASCII, a field that 0.2.0 has numbered comes last, and then a label or field
-    /// under its ASCII name. Without a value, the term matches only if `otherwise` does.
+    /// under its ASCII name. Without a value, the term matches only if `otherwise` does. For [`ValueTest::Any`], that also decides if a field or key
+    /// fails and has an open single quote.
     ///
     /// If `name` is `x_extracted` and the stream has the label `x`, the field and the key `x` come before those of `name`.
     Value {

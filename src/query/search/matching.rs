@@ -18,6 +18,8 @@ const ID_EDGE_BYTES_MIN: usize = 4;
 /// What parts the pairs of a list, and what ends it.
 const SEPARATORS: [char; 3] = [',', ';', '，'];
 const CLOSING_BRACKETS: [char; 3] = [')', ']', '}'];
+/// Otherwise each pair of a line without spaces could cost the whole line.
+const LISTED_BYTES_MAX: usize = 4 << 10;
 const UUID_BYTES: usize = 36;
 const UUID_HYPHENS: [usize; 4] = [8, 13, 18, 23];
 
@@ -59,22 +61,42 @@ pub(crate) fn any_passes(value: &str, passes: &dyn Fn(&str) -> bool) -> bool {
     };
     let own = || {
         let own = value.split_once(SEPARATORS).filter(|(_, rest)| is_last_or_pair(rest)).map_or(value, |(own, _)| own);
-        own.trim_end_matches(CLOSING_BRACKETS).trim_matches('\'')
+        let own = own.trim_end_matches(CLOSING_BRACKETS);
+        own.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')).unwrap_or(own)
     };
     passes(value)
         || value.starts_with('[') && has_member(value, "", passes)
         || Some(own()).is_some_and(|own| (1..value.len()).contains(&own.len()) && passes(own))
 }
 
-/// Returns the values of the pairs with this name that directly follow a separator or a bracket, so that logfmt does not see them.
+/// Returns true for the first word of a value in single quotes, which is all that logfmt reads of it.
+pub(crate) fn is_cut_at_space(value: &str) -> bool {
+    value.strip_prefix('\'').is_some_and(|rest| !rest.contains('\''))
+}
+
+/// Returns the values of the pairs with this name that logfmt cannot read: those right after a separator or a bracket, or in single quotes.
 pub(crate) fn listed_values<'l>(line: &'l str, name: &str) -> impl Iterator<Item = &'l str> {
-    let pieces = line.split(|next| SEPARATORS.contains(&next) || "([{".contains(next)).skip(1);
-    let pairs = pieces.filter_map(|piece| piece.split_once('='));
-    let own = pairs.filter(move |(key, _)| key.chars().all(is_in_name) && field_name(key) == name);
-    let values = own.filter_map(|(_, rest)| {
-        rest.split(|next: char| next.is_whitespace() || CLOSING_BRACKETS.contains(&next)).next()
-    });
-    values.map(|value| value.trim_matches(['\'', '"'])).filter(|value| !value.is_empty())
+    line.match_indices('=').filter_map(move |(at, _)| {
+        let (before, rest) = (line[..at].trim_end_matches(is_in_name), &line[at + 1..]);
+        let is_listed = before.ends_with(SEPARATORS) || before.ends_with(['(', '[', '{']);
+        ((is_listed || rest.starts_with('\'')) && field_name(&line[before.len()..at]) == name).then_some(())?;
+        let value = if let Some(inside) = rest.strip_prefix(['\'', '"']) {
+            inside.split_once(&rest[..1])?.0
+        } else {
+            let ends = |(at, next): &(usize, char)| {
+                next.is_whitespace()
+                    || CLOSING_BRACKETS.contains(next)
+                    || SEPARATORS.contains(next) && !is_in_number(rest, *at)
+            };
+            &rest[..rest.char_indices().take(LISTED_BYTES_MAX).find(ends).map_or(rest.len(), |(at, _)| at)]
+        };
+        Some(value).filter(|value| (1..=LISTED_BYTES_MAX).contains(&value.len()))
+    })
+}
+
+/// Returns true if a comma between two digits is at `at`, as in `1,250`.
+fn is_in_number(text: &str, at: usize) -> bool {
+    matches!(text.as_bytes().get(at.wrapping_sub(1)..at + 2), Some([b'0'..=b'9', b',', b'0'..=b'9']))
 }
 
 /// Returns true if a JSON text has a passing value at the path `name`, whose keys are joined by `_`. Arrays are not part of a path.
@@ -139,19 +161,19 @@ pub(crate) fn has_pair(text: &str, pair: &str, is_prefix: bool) -> bool {
         let (before, after) = (&text[..at], &text[at + pair.len()..]);
         let follows_escape = [r"\n", r"\r", r"\t"].iter().any(|escape| before.ends_with(escape));
         (follows_escape || !goes_on(pair.chars().next(), before.chars().rev(), in_names))
-            && (is_prefix || !goes_on(pair.chars().next_back(), after.chars(), in_values) && !is_joined(text, after))
+            && (is_prefix
+                || !goes_on(pair.chars().next_back(), after.chars(), in_values) && !is_joined(text, at + pair.len()))
     })
 }
 
-/// Returns true if a value goes on as in `1,000` or `auth0|7`. A mark that recurs in the text or precedes a pair separates values.
-fn is_joined(text: &str, after: &str) -> bool {
-    let word = after.split(char::is_whitespace).next().unwrap_or_default();
-    let continues = match word.as_bytes() {
-        [b',', next, ..] => next.is_ascii_digit(),
-        [b'|', next, ..] => next.is_ascii_alphanumeric(),
-        _ => false,
+/// Returns true if a value goes on at `at`, as in `1,000` or `auth0|7`. A bar that recurs in the text or precedes a pair separates values.
+fn is_joined(text: &str, at: usize) -> bool {
+    let is_in_id = || {
+        let word = text[at..].split(char::is_whitespace).next().unwrap_or_default();
+        text.matches('|').nth(1).is_none() && !word.contains('=')
     };
-    continues && !word.contains('=') && text.matches(&word[..1]).nth(1).is_none()
+    is_in_number(text, at)
+        || matches!(text.as_bytes()[at..], [b'|', next, ..] if next.is_ascii_alphanumeric()) && is_in_id()
 }
 
 /// Returns true if the `neighbours` of the character `edge` continue its word, perhaps after one of the `joiners`.

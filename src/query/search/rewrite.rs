@@ -389,7 +389,16 @@ impl<'a> Rewriter<'a> {
         Some(match name {
             "isnotnull" => self.changed(format!("{}:*", inside[..end].trim())),
             "isnull" => self.changed(format!("-{}:*", inside[..end].trim())),
-            _ => self.note(Note::Unsupported(format!("{name}()"))),
+            _ => {
+                // The comparison of its result goes too.
+                if let Some(operator) =
+                    OPERATORS.into_iter().find(|operator| self.rest.trim_start().starts_with(operator))
+                {
+                    self.rest = self.rest.trim_start()[operator.len()..].trim_start();
+                    self.between('"').unwrap_or_else(|| self.word());
+                }
+                self.note(Note::Unsupported(format!("{name}()")))
+            }
         })
     }
 
@@ -637,6 +646,7 @@ mod tests {
         );
         let notes = rewrite(r#"a | where NOT like(b, "c%") | stats count, sparkline by d"#).unwrap().notes;
         assert_eq!(notes, ["like()", "| stats"].map(unsupported));
+        assert_eq!(rewrite("a | where len(b) > 1 c=2").unwrap().search, "a c=2");
         let top = Note::Stats { measures: "count".to_owned(), by: "uri".to_owned() };
         assert_eq!(rewrite("a | top limit=3 uri").unwrap().notes, [top, Note::Head(3)]);
         assert_eq!(

@@ -260,7 +260,7 @@ impl StatsPlan {
         if self.bytes > PAGE_BYTES_MAX { Err(QueryError::parameter("limit", self.limit, expected)) } else { Ok(row) }
     }
 
-    /// Returns the names that no row has a value for, or that the search tests although a row lacks them.
+    /// Returns the names that no row has a value for, that the search tests although a row lacks them, or whose values end with a separator.
     fn unread_names(&self) -> Vec<&str> {
         let is_tested = |name: &str| {
             let wanted = texts(&self.logs).flat_map(|text| required_terms(text).unwrap_or_default());
@@ -271,6 +271,7 @@ impl StatsPlan {
         let by = self.table.by.iter().enumerate().filter(|(at, name)| {
             let lacking = self.rows.values().filter(|row| row.group[*at].is_empty()).count();
             lacking > 0 && (lacking == self.rows.len() || is_tested(name))
+                || self.rows.values().any(|row| row.group[*at].ends_with([',', ';']))
         });
         let count = self.measures.iter().position(|measure| *measure == Measure::Count);
         let may_have_records = self.rows.values().any(|row| count.is_none_or(|count| row.values[count] != Some(0.0)));
@@ -282,7 +283,7 @@ impl StatsPlan {
     pub fn finish(mut self) -> StatsTable {
         let warning = |name| {
             format!(
-                "records lack a value for {name}; if it is in an array or a list such as `a=1,b=2`, extract it with `| json` or `| regexp`"
+                "{name} is missing or misread in some records; if it is in an array or a list such as `a=1,b=2`, extract it with `| json` or `| regexp`"
             )
         };
         let warnings = Vec::from_iter(self.unread_names().into_iter().map(warning));

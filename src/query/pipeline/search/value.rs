@@ -18,7 +18,7 @@ use crate::pipeline::labels::{LabelTest, Verdict};
 use crate::pipeline::projection::{ParsedLabels, Projection};
 use crate::pipeline::{ChunkFilters, StructuredParser};
 use crate::search::ast::{Quantity, ValueTest};
-use crate::search::matching::{any_passes, fits};
+use crate::search::matching::{any_passes, fits, is_cut_at_space};
 
 pub(super) enum CompiledTest {
     /// The parts between the wildcards, with their case folded.
@@ -236,9 +236,9 @@ impl ValueTerm {
             records.by_stream(rows).filter(|(stream, _)| !has_label(*stream)).map(|(_, run)| run).collect();
         remove(&mut others, |hits| retain_by_field(records, &|field| field == ascii, &passes, hits))?;
         *rows = rows.without(&others);
-        remove(rows, |hits| {
-            retain_by_field(records, &|field| field != ascii && is_key_of(field, ascii), &passes, hits)
-        })?;
+        for other in records.field_names()?.iter().filter(|field| ***field != *ascii && is_key_of(field, ascii)) {
+            remove(rows, |hits| retain_by_field(records, &|field| *field == **other, &passes, hits))?;
+        }
         remove(rows, |hits| retain_passing(hits, |list, verdicts| self.map_keys(ascii, chunk, list, verdicts)))
     }
 
@@ -331,7 +331,9 @@ impl ValueMapper for TestMapper<'_> {
     type Output = Option<bool>;
 
     fn text(&mut self, value: &str) -> Option<bool> {
-        (!value.is_empty()).then(|| self.test.passes(value))
+        let passes = (!value.is_empty()).then(|| self.test.passes(value))?;
+        // The line has the rest of such a value.
+        (passes || !matches!(self.test, CompiledTest::Any(_)) || !is_cut_at_space(value)).then_some(passes)
     }
 
     #[inline]
