@@ -50,6 +50,7 @@ function translate(
   ]);
   const change: Address = { q: search, literal: "", limit: head ? String(head) : "" };
   if (!search || sort || columns) change.show = "lines";
+  if (head && !sort) change.rank = "";
   if (since) change.range = since;
   if (columns) change.columns = asKey(columns);
   if (sort?.by === "_time") Object.assign(change, { rank: "", order: sort.ascending ? "oldest" : "newest" });

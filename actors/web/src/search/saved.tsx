@@ -50,6 +50,8 @@ function Searches() {
     event.preventDefault();
     // With an empty box, the author reads their own tenants, and a colleague might read others.
     const tenant = address.value.tenant || session.value.principal?.tenants.join("|");
+    if (tenant?.includes("|"))
+      return setFailure({ text: "A search is saved for one tenant. Enter it in the Tenant box.", isTaken: false });
     const view = Object.fromEntries(Object.entries(viewOf({ ...address.value, tenant })).filter(([, value]) => value));
     void change(post(PATH, { name, view, replace: failure?.isTaken ?? false }));
   };
@@ -83,7 +85,10 @@ function Searches() {
       {matching?.map((saved) => (
         <p key={saved.tenant + saved.id}>
           <span class="grow" onClick={close}>
-            <Link to={opening(saved.view)}>{brief(saved.name)}</Link> <span class="faint">{brief(saved.author)}</span>
+            <Link to={opening(saved.view)}>{brief(saved.name)}</Link>{" "}
+            <span class="faint">
+              {brief(saved.author)} in {brief(saved.tenant)}
+            </span>
           </span>
           {(hasRole("admin") || saved.author === session.value.principal?.name) && (
             <button class={doomed === saved ? "danger" : undefined} onClick={() => remove(saved)}>
