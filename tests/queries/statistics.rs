@@ -57,7 +57,7 @@ async fn stats_measure_the_ranked_groups_and_say_what_they_leave_out() {
         ("--measure median(ms)", "", "expected count, or distinct"),
         ("--by service --measure p50(ms)", "service_name,p50(ms)|api,25|", "leaves out"),
         ("{service_name=`api`}|decolorize --by user --limit 1", "user,count|ann,3|", "more groups"),
-        ("--by имя", "имя,count|,6|", ""),
+        ("--by имя", "имя,count|,6|", "имя is missing"),
         ("--step 1ms", "", "at most 11000 intervals"),
     ] {
         let (found, notes) = stats(&world, arguments).await;
