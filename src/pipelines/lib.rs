@@ -217,7 +217,7 @@ impl Pipeline {
                 }
                 counts.failed += u64::from(failure.is_some());
                 counts.first_failure = counts.first_failure.or(failure);
-                record.align_respelled_labels(labels, sent);
+                record.align_respelled_labels(labels, sent, |name| self.stages.iter().any(|stage| stage.spares(name)));
                 counts.shed += u64::from(sheds && record.remove_copies(sent));
                 let (labels, record) = record.finish(&mut counts);
                 output.push(labels, record)?;

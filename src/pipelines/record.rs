@@ -170,8 +170,14 @@ impl PipelineRecord {
         self.labels = Labels::new(pairs);
     }
 
-    /// A label such as `__` repeats a field under its ASCII name. If the stages have changed or removed one, the other loses the value too.
-    pub(crate) fn align_respelled_labels(&mut self, sent_labels: &Labels, sent: &Record) {
+    /// A label such as `__` repeats a field under its ASCII name. If the stages have changed or removed one, the other loses the value too, unless
+    /// `keep` or `exempt` names it.
+    pub(crate) fn align_respelled_labels(
+        &mut self,
+        sent_labels: &Labels,
+        sent: &Record,
+        is_spared: impl Fn(&str) -> bool,
+    ) {
         for (name, value) in sent.metadata.iter().filter(|(name, _)| !name.as_bytes().is_ascii()) {
             let (name, label) = (sent_name(name.as_str()), label_name(sent_name(name.as_str())));
             // A query may have numbered or respelled the field.
@@ -182,10 +188,16 @@ impl PipelineRecord {
             if old.get(&label) == Some(value.as_str()) && !has_field {
                 let new = self.field_index(name).map(|at| self.record.metadata[at].1.clone());
                 let new = new.as_ref().map(SharedText::as_str).filter(|new| new.len() <= LABEL_VALUE_BYTES_MAX);
+                if new.is_none() && is_spared(&label) {
+                    continue;
+                }
                 self.relabel(
                     old.iter().map(|(own, value)| (own, if own == label { new.unwrap_or("") } else { value })),
                 );
-            } else if old.get(&label) != Some(value.as_str()) && sent_labels.get(&label) == Some(value.as_str()) {
+            } else if old.get(&label) != Some(value.as_str())
+                && sent_labels.get(&label) == Some(value.as_str())
+                && !is_spared(name)
+            {
                 self.record.metadata.retain(|field| !is_copy(field));
             }
         }

@@ -20,7 +20,7 @@ use self::query::{Passes, RecordQuery, UNKNOWN};
 pub(crate) use self::split::StreamQueries;
 use self::steps::StepKind;
 use crate::Pace;
-use crate::record::{JsonOutcome, LineKind, ParseState, PipelineRecord};
+use crate::record::{JsonOutcome, LineKind, ParseState, PipelineRecord, is_named};
 
 const REDACT: &str = "redact";
 const DROP: &str = "drop";
@@ -65,6 +65,12 @@ trait Stage: Send + Sync + 'static {
     /// Returns true if it replaces the whole value of a field with this name.
     fn redacts(&self, _name: &str) -> bool {
         false
+    }
+
+    /// Returns true if it is told to leave a field or label of this name as it is.
+    fn spares(&self, name: &str) -> bool {
+        let mut steps = self.query().into_iter().flat_map(|query| &query.steps);
+        steps.any(|step| step.kind == StepKind::Keep && step.names.iter().any(|kept| is_named(name, kept)))
     }
 }
 
@@ -169,6 +175,10 @@ impl ConditionalStage {
 
     pub(crate) fn is_redaction(&self) -> bool {
         self.kind == REDACT
+    }
+
+    pub(crate) fn spares(&self, name: &str) -> bool {
+        self.stage.spares(name)
     }
 
     pub(crate) fn is_conditional(&self) -> bool {

@@ -275,6 +275,18 @@ fn run_decoded(stages: &str, document: &str) -> PipelineOutput {
     pipeline(stages).run(&decoded.streams, &BOUNDS, RunOptions { may_be_split: true, sheds: false }).unwrap()
 }
 
+#[test]
+fn a_label_with_a_respelled_name_keeps_its_value_if_either_name_is_kept_or_exempt() {
+    for (stages, expected) in [
+        ("{kind='logql', query='| keep größe'}", "größe=a@b.example"),
+        ("{kind='logql', query='| keep gr__e'}", r#"gr__e="a@b.example""#),
+        ("{kind='redact', builtin=['email'], exempt=['größe']}", "größe=a@b.example"),
+    ] {
+        let shown = shown(&run_decoded(stages, r#"{"msg":"paid","labels":{"größe":"a@b.example"}}"#));
+        assert!(shown[0].contains(expected), "{stages}: {shown:?}");
+    }
+}
+
 fn only_line((streams, _): &PipelineOutput) -> Option<&str> {
     streams.first().map(|stream| stream.records[0].line.as_str())
 }

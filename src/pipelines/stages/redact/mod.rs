@@ -163,6 +163,10 @@ impl Stage for RedactStage {
     fn redacts(&self, name: &str) -> bool {
         self.is_secret_name(name.as_bytes()) && !self.is_exempt(name.as_bytes())
     }
+
+    fn spares(&self, name: &str) -> bool {
+        self.is_exempt(name.as_bytes())
+    }
 }
 
 /// Returns true for a short text with no `@` in any spelling and too few digits for a card. That costs less than starting the detectors.
