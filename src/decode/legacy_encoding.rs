@@ -187,7 +187,13 @@ impl LegacyDecoder {
             if encoding == ISO_2022_JP {
                 self.note(EncodingNotice::Detected(encoding.name()));
             }
-            if self.may_be_legacy(line) && (encoding == UTF_8 || is_clearly_utf8(line) && !mixes_alphabets(line)) {
+            let is_doubtful = if encoding == UTF_8 {
+                let is_unclear = || !line.is_ascii() && std::str::from_utf8(line).is_ok() && !is_clearly_utf8(line);
+                self.may_be_legacy(line) || self.encoding.is_some_and(|legacy| legacy != UTF_8) && is_unclear()
+            } else {
+                self.may_be_legacy(line) && is_clearly_utf8(line) && !mixes_alphabets(line)
+            };
+            if is_doubtful {
                 self.note(EncodingNotice::Ambiguous);
             }
             let (line, has_errors) = encoding.decode_without_bom_handling(line);
@@ -353,6 +359,8 @@ mod tests {
             decoded(None, &"支付失败".as_bytes()[..11], 2),
             ("支付失\u{fffd}".to_owned(), vec![EncodingNotice::Invalid("UTF-8")])
         );
+        let russian = encoding_rs::WINDOWS_1251.encode("Ошибка оплаты\nЕё\n").0;
+        assert!(decoded(None, &russian, 99).1.contains(&EncodingNotice::Ambiguous));
         assert_eq!(decoded(Some("gbk"), b"\xd6\n", 9).1, [EncodingNotice::Invalid("GBK")]);
     }
 }

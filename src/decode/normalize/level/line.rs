@@ -234,13 +234,10 @@ fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<LevelEvidence> {
         || matches!(before, [b'"'] | [.., b',' | b';'] | [.., b',' | b';', b'"'])
             && matches!(after, [b',' | b';', ..] | [b'"', b',' | b';', ..]);
     let is_upper_case = word.iter().all(u8::is_ascii_uppercase);
-    let is_usual = ["debug", "info", "warn", "warning", "error", "fatal"]
-        .iter()
-        .any(|usual| word.eq_ignore_ascii_case(usual.as_bytes()));
     // A thread or a logger, as in `[alert] INFO sent`.
     let next = after.strip_prefix(b"] ").and_then(|rest| rest.split(|byte| *byte == b' ').next());
     let is_level = |next: &[u8]| next.iter().all(u8::is_ascii_uppercase) && LogSeverity::of_word(next).is_some();
-    if !is_usual && word[0].is_ascii_lowercase() && next.is_some_and(is_level) {
+    if word == b"alert" && next.is_some_and(is_level) {
         return None;
     }
     let is_quoted = || is_in_quotes(before);
@@ -257,6 +254,9 @@ fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<LevelEvidence> {
     }
     // Accept a common level word as the first word of the message, as in `Error reading the file`. Rarer ones, such as `trace`, start too
     // many ordinary sentences.
+    let is_usual = ["debug", "info", "warn", "warning", "error", "fatal"]
+        .iter()
+        .any(|usual| word.eq_ignore_ascii_case(usual.as_bytes()));
     let is_first_word = is_usual && matches!(after, [] | [b' ', ..]) && is_after_header();
     is_first_word.then_some(LevelEvidence::Likely(level))
 }
@@ -336,6 +336,7 @@ mod tests {
             ("I0102 10:00:00.123456       1 sync.go:7] retry after error", LogSeverity::Info),
             ("E0102 10:00:00.123456       1 sync.go:7] sync failed", LogSeverity::Error),
             ("20:00:00.000 [alert] INFO  shop.Mail - sent", LogSeverity::Info),
+            ("20:00:00 [critical] DEBUG mode is on", LogSeverity::Critical),
             ("[20:00:00 ERR] payment failed", LogSeverity::Error),
             ("[emerg] 1#1: bind() failed", LogSeverity::Fatal),
             ("SEVERE [main] start failed", LogSeverity::Error),
