@@ -186,4 +186,6 @@ test("a chart has the names that are fields in one service and keys in another, 
   await page.goto(search(nodes, { q: "service:fa OR service:fb", show: "chart", by: "path", of: "lat", fn: "max" }));
   await expect(page.locator("tbody tr")).toContainText(["/slow", "/fast"]);
   await expect(region(page, "Chart")).toContainText("may leave out 240 lines");
+  await page.goto(search(nodes, { q: "service:fa OR service:cron", show: "chart", by: "path" }));
+  await expect(region(page, "Chart")).toContainText("leaves out 150 lines");
 });

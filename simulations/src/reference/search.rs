@@ -113,7 +113,7 @@ fn listed_pairs(line: &str) -> Vec<(String, String)> {
     let pair = |(at, _): (usize, &str)| {
         let (before, rest) = (&line[..at], &line[at + 1..]);
         let key = regex(r"[\pL\pN_.-]+$").find(before)?.range();
-        (regex(r"[,;，(\[{]$").is_match(&before[..key.start]) || rest.starts_with('\'')).then_some(())?;
+        (regex(r"[,;，(\[{']$").is_match(&before[..key.start]) || rest.starts_with(['\'', '"'])).then_some(())?;
         let quoted = regex(r#"^('[^']*'|"[^"]*")"#).find(rest).map(|found| &rest[1..found.end() - 1]);
         let bare = regex(r"^([0-9](,[0-9])+|[^\s,;，)\]}])+").find(rest).map(|found| &rest[found.range()]);
         let value = if rest.starts_with(['\'', '"']) { quoted } else { bare };
@@ -217,7 +217,10 @@ fn satisfies(value: &str, test: &ValueTest) -> bool {
             let is_listed = regex(r"^[^,;，]*[,;，]([\pL\pN_.-]+=|$)").is_match(value);
             let own = value.split([',', ';', '，']).next().filter(|_| is_listed).unwrap_or(value);
             let own = own.trim_end_matches([')', ']', '}']);
-            let own = if regex("(?s)^'.*'$").is_match(own) { &own[1..own.len() - 1] } else { own };
+            let own = match own.strip_suffix('\'') {
+                Some(rest) => &rest[usize::from(rest.starts_with('\''))..],
+                None => own,
+            };
             let own = Some(own).filter(|own| !own.is_empty());
             let mut values =
                 elements.map(|(_, element)| element).chain(own.into_iter().chain([value]).map(str::to_owned));

@@ -83,7 +83,8 @@ pub(super) fn notes_of(command: &str, words: &[&str]) -> Option<Vec<Note>> {
         ("stats" | "chart" | "timechart", _) if !words.contains(&"over") => {
             let is_known = |(at, word): (usize, &&str)| {
                 let is_alias = measures[at.saturating_sub(1)..=at].iter().any(|word| word.eq_ignore_ascii_case("as"));
-                is_alias || word.contains('=') || measure(word).is_some()
+                let is_quoted = measures[..at].iter().map(|word| word.matches('"').count()).sum::<usize>() % 2 == 1;
+                is_alias || is_quoted || word.contains('=') || measure(word).is_some()
             };
             measures.iter().enumerate().all(is_known).then_some(())?;
             // `count as count` names no second measure.

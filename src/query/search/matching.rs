@@ -62,7 +62,8 @@ pub(crate) fn any_passes(value: &str, passes: &dyn Fn(&str) -> bool) -> bool {
     let own = || {
         let own = value.split_once(SEPARATORS).filter(|(_, rest)| is_last_or_pair(rest)).map_or(value, |(own, _)| own);
         let own = own.trim_end_matches(CLOSING_BRACKETS);
-        own.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')).unwrap_or(own)
+        // The audit log of Linux has a list of pairs within single quotes.
+        own.strip_suffix('\'').map_or(own, |rest| rest.strip_prefix('\'').unwrap_or(rest))
     };
     passes(value)
         || value.starts_with('[') && has_member(value, "", passes)
@@ -74,12 +75,12 @@ pub(crate) fn is_cut_at_space(value: &str) -> bool {
     value.strip_prefix('\'').is_some_and(|rest| !rest.contains('\''))
 }
 
-/// Returns the values of the pairs with this name that logfmt cannot read: those right after a separator or a bracket, or in single quotes.
+/// Returns the values of the pairs with this name that logfmt cannot read: those right after a separator or a bracket, or in quotes.
 pub(crate) fn listed_values<'l>(line: &'l str, name: &str) -> impl Iterator<Item = &'l str> {
     line.match_indices('=').filter_map(move |(at, _)| {
         let (before, rest) = (line[..at].trim_end_matches(is_in_name), &line[at + 1..]);
-        let is_listed = before.ends_with(SEPARATORS) || before.ends_with(['(', '[', '{']);
-        ((is_listed || rest.starts_with('\'')) && field_name(&line[before.len()..at]) == name).then_some(())?;
+        let is_listed = before.ends_with(SEPARATORS) || before.ends_with(['(', '[', '{', '\'']);
+        ((is_listed || rest.starts_with(['\'', '"'])) && field_name(&line[before.len()..at]) == name).then_some(())?;
         let value = if let Some(inside) = rest.strip_prefix(['\'', '"']) {
             inside.split_once(&rest[..1])?.0
         } else {

@@ -554,7 +554,9 @@ impl<'a> Rewriter<'a> {
 
 /// Returns true for a word in which Lucene's `?` stands for a letter.
 fn has_wildcard(word: &str) -> bool {
-    !word.starts_with('?') && word.contains('?') && word.chars().all(|it| it == '?' || it.is_ascii_alphanumeric())
+    !word.starts_with('?')
+        && word.contains('?')
+        && word.chars().all(|it| "?-_".contains(it) || it.is_ascii_alphanumeric())
 }
 
 /// Returns the term for a value that may have wildcards and any other characters.
@@ -626,7 +628,8 @@ mod tests {
     #[test]
     fn what_is_not_a_term_is_named() {
         let Rewrite { search, notes, .. } =
-            rewrite("eror~2 earliest=-1h | stats count, dc(user) as users by a, b | sort -count | head 5").unwrap();
+            rewrite("eror~2 earliest=-1h | stats count, dc(user) as \"All the users\" by a, b | sort -count | head 5")
+                .unwrap();
         let stats = Note::Stats { measures: "count,distinct(user)".to_owned(), by: "a,b".to_owned() };
         let unsupported = |what: &str| Note::Unsupported(what.to_owned());
         let (range, sort) = (Note::Since("1h".to_owned()), Note::Sort { by: "count".to_owned(), ascending: false });

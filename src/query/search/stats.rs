@@ -275,7 +275,9 @@ impl StatsPlan {
         });
         let count = self.measures.iter().position(|measure| *measure == Measure::Count);
         let may_have_records = self.rows.values().any(|row| count.is_none_or(|count| row.values[count] != Some(0.0)));
-        let is_unread = |at: usize| may_have_records && self.rows.values().all(|row| row.values[at].is_none());
+        let is_unread = |at: usize| {
+            may_have_records && self.rows.values().all(|row| row.values[at] == self.measures[at].of_nothing())
+        };
         let measured = self.measures.iter().enumerate().filter(|(at, _)| is_unread(*at));
         by.map(|(_, name)| name.as_str()).chain(measured.filter_map(|(_, measure)| measure.name())).collect()
     }

@@ -50,7 +50,7 @@ function Result({ search, catalog, grouping }: { search: SearchRequest; catalog:
   );
   if (errorText) return <ErrorMessage why={`Cannot load the chart: ${errorText}`} />;
   if (!value) return <p class="empty">Searching…</p>;
-  const { slots, step, series, unit, unread, metric, cut } = value;
+  const { slots, step, series, unit, unread, ungrouped, metric, cut } = value;
   const logql = metric(` [${formatStep(step)}]`);
   const linesBehind = (one?: NamedSeries, slot?: Range) => {
     const { plain } = search;
@@ -74,6 +74,11 @@ function Result({ search, catalog, grouping }: { search: SearchRequest; catalog:
       {series.length > 0 && unread > 0 && (
         <p class="bar warn">
           The chart may leave out {pluralize(unread, "line")} whose {brief(of)} has another unit or is not a number.
+        </p>
+      )}
+      {series.length > 0 && ungrouped > 0 && (
+        <p class="bar warn">
+          The chart leaves out {pluralize(ungrouped, "line")} without a label, field or key {brief(by)}.
         </p>
       )}
       {series.length > 0 ? (

@@ -73,6 +73,7 @@ export async function evaluateGrouping(
   // The values must be counted among the lines that have the measure.
   if (by && (!group || (of && group.distinct > COLOURS)))
     group = await count(of ? withCondition(query, of, `${of}!=""`) : search.query, by);
+  const ungrouped = by && !of ? catalog.records - (group?.records ?? 0) : 0;
   const isCut = group !== undefined && group.distinct > COLOURS;
   if (group && isCut) {
     // The slowest route may be a rare one.
@@ -99,5 +100,5 @@ export async function evaluateGrouping(
       : sum(points.map((value) => value ?? 0)),
   }));
   series.sort((one, other) => (other.summary ?? 0) - (one.summary ?? 0) || one.name.localeCompare(other.name));
-  return { slots: slotsOf(range, step), step, series, unit, unread, metric, cut: isCut ? group : undefined };
+  return { slots: slotsOf(range, step), step, series, unit, unread, ungrouped, metric, cut: isCut ? group : undefined };
 }

@@ -28,17 +28,18 @@ async fn cause(client: &mut QueryClient, request: &PageRequest) -> Result<Option
         let request = PageRequest { filter: RecordFilter::Search(text.to_owned()), limit, ..request.clone() };
         anyhow::Ok(Pages::new(request).next(client).await?.unwrap_or_default().records)
     };
-    let (sample, terms) = (find("", SAMPLE_RECORDS).await?, required_terms(text)?);
-    if sample.is_empty() {
+    let terms = required_terms(text)?;
+    if find("", 1).await?.is_empty() {
         return Ok(Some("this time range has no records at all".to_owned()));
     }
-    for term in terms.iter().take(TERMS_TRIED) {
+    for (at, term) in terms.iter().enumerate().take(TERMS_TRIED) {
         if terms.len() > 1 && !find(term, 1).await?.is_empty() {
             continue;
         }
         if let Some(name) = name_of(term)
             && find(&format!("{name}:*"), 1).await?.is_empty()
         {
+            let sample = find(&terms[..at].join(" "), SAMPLE_RECORDS).await?;
             let advice = nearest(name, &sample).map(|known| format!("; the nearest is `{known}`"));
             return Ok(Some(format!("no record has the name `{name}`{}", advice.unwrap_or_default())));
         }
