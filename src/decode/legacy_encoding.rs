@@ -54,7 +54,7 @@ pub enum EncodingNotice {
     #[error("bytes that are not valid {0} are replaced; if the text has another encoding, set --encoding")]
     Invalid(&'static str),
     #[error(
-        "some short lines are valid both in UTF-8 and in another encoding: check them, and set --encoding or use iconv"
+        "some short lines are valid both in UTF-8 and in another encoding: check them, and set --encoding or convert the file with iconv"
     )]
     Ambiguous,
 }
@@ -187,13 +187,9 @@ impl LegacyDecoder {
             if encoding == ISO_2022_JP {
                 self.note(EncodingNotice::Detected(encoding.name()));
             }
-            let is_doubtful = if encoding == UTF_8 {
-                let is_unclear = || !line.is_ascii() && std::str::from_utf8(line).is_ok() && !is_clearly_utf8(line);
-                self.may_be_legacy(line) || self.encoding.is_some_and(|legacy| legacy != UTF_8) && is_unclear()
-            } else {
-                self.may_be_legacy(line) && is_clearly_utf8(line) && !mixes_alphabets(line)
-            };
-            if is_doubtful {
+            let is_unclear = || !line.is_ascii() && std::str::from_utf8(line).is_ok() && !is_clearly_utf8(line);
+            let is_beside_legacy = encoding == UTF_8 && self.encoding.is_some_and(|legacy| legacy != UTF_8);
+            if self.may_be_legacy(line) && !mixes_alphabets(line) || is_beside_legacy && is_unclear() {
                 self.note(EncodingNotice::Ambiguous);
             }
             let (line, has_errors) = encoding.decode_without_bom_handling(line);
@@ -289,7 +285,9 @@ mod tests {
         ] {
             let text = lines.repeat(40);
             let bytes = Encoding::for_label(name.as_bytes()).unwrap().encode(&text).0;
-            assert_eq!(decoded(Some(name), &bytes, 7), (text.clone(), Vec::new()));
+            // `女` in GBK is also valid UTF-8.
+            let doubt = Vec::from_iter((name == "GBK").then_some(EncodingNotice::Ambiguous));
+            assert_eq!(decoded(Some(name), &bytes, 7), (text.clone(), doubt));
             let mixed = [&bytes, "这是另一个程序\ncafé\n25°C\nошибка".as_bytes()].concat();
             // `café` is also valid in the encodings with two bytes for a character.
             let doubt = (!name.starts_with("windows")).then_some(EncodingNotice::Ambiguous);

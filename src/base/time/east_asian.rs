@@ -70,9 +70,16 @@ impl TimestampParser<'_> {
 
     /// Returns true for the afternoon.
     #[inline]
-    pub(super) fn east_asian_half(&mut self) -> Option<bool> {
+    fn east_asian_half(&mut self) -> Option<bool> {
         self.0.first().filter(|byte| !byte.is_ascii())?;
         self.any_of(&HALVES).map(|at| at % 2 == 1)
+    }
+
+    /// Like [`Self::east_asian_half`], before a time. JavaScript writes English letters there in Korean.
+    #[inline]
+    pub(super) fn leading_half(&mut self) -> Option<bool> {
+        self.0.first().filter(|byte| !byte.is_ascii_digit())?;
+        self.east_asian_half().or_else(|| self.any_of(&["AM ", "PM "]).map(|at| at == 1))
     }
 
     /// Like [`Self::east_asian_half`], unless the word only begins a message.

@@ -505,7 +505,7 @@ impl<'a> TimestampParser<'a> {
 
     /// Parses the time of day and the time zone.
     pub(super) fn clock(&mut self, date: TimestampParts) -> Option<TimestampParts> {
-        let leading_half = self.east_asian_half().inspect(|_| self.skip(b' '));
+        let leading_half = self.leading_half().inspect(|_| self.skip(b' '));
         let time = match self.number(6)? {
             (hour, 1 | 2) if !self.0.starts_with(b":") => {
                 self.east_asian_minutes().map(|(minute, second)| (hour, minute, second))?
