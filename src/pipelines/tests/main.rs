@@ -282,7 +282,9 @@ fn a_label_with_a_respelled_name_keeps_its_value_if_either_name_is_kept_or_exemp
         ("{kind='logql', query='| keep gr__e'}", r#"gr__e="a@b.example""#),
         ("{kind='redact', builtin=['email'], exempt=['größe']}", "größe=a@b.example"),
     ] {
-        let shown = shown(&run_decoded(stages, r#"{"msg":"paid","labels":{"größe":"a@b.example"}}"#));
+        let mut sent = stream(&["paid"], &[("größe", "a@b.example")]);
+        sent[0].labels = Labels::new([("gr__e", "a@b.example"), ("service_name", "shop")]);
+        let shown = shown(&pipeline(stages).apply(&sent, &BOUNDS).unwrap());
         assert!(shown[0].contains(expected), "{stages}: {shown:?}");
     }
 }

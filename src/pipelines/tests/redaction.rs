@@ -553,7 +553,7 @@ fn secrets_are_replaced_in_the_notations_of_go_gson_erlang_and_clojure() {
             r##"{:db/password "#", :password # :x 1} {"password" "#"}"##,
         ),
         (
-            "code:1045,order:A17 mysql://app:p|w@tcp(db) app:p:w@tcp(db)",
+            "code:1045,order:A17 mysql://app:p|wä@tcp(db) app:p:w@tcp(db)",
             "code:1045,order:A17 mysql://app:#@tcp(db) app:#@tcp(db)",
         ),
         (r"?u\u003da\u0026password\u003db\u0026c\u003d1", r"?u\u003da\u0026password\u003d#\u0026c\u003d1"),

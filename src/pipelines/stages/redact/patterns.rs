@@ -31,7 +31,7 @@ const TOKENS: [&str; 4] = [
     r#":(?://|\\/\\/)[^\s:/@"\\]*:(?P<secret>(?:[^\s/?#"\\]|\\u00)+|\d*[^\s\d/?#"\\@](?:[^\s"\\@]|\\/|\\u00)*)@"#,
     // The address of a MySQL server, as Go's driver spells it. A password with a colon must not look like a list or a URL.
     concat!(
-        r#"\b[A-Za-z_]\w*:(?P<secret>(?:[^[:^graph:]"\\:]|\\u00)+"#,
+        r#"\b[A-Za-z_]\w*:(?P<secret>(?:[^\s"\\:，。；：、]|\\u00)+"#,
         r#"|[^[:^graph:]"\\,;|/](?:[^[:^graph:]"\\,;|]|\\u00)*)@tcp\("#,
     ),
 ];
