@@ -441,6 +441,7 @@ async fn a_pair_is_not_part_of_a_longer_one_and_members_of_lists_can_be_compared
         "Order(qty=3, name='ann', total=1900) code=500; order:1001",
         r#"User(id=7, name='Ann Lee') {job="api gateway"} Paid(sum=1,250.00, rows=1,204)"#,
         r#"acquire tag="RILJ", lock=1 msg='kind=login terminal=ssh res=failed'"#,
+        "sent to=<bo@a.example>, type=40002,6724 status: 404",
     ];
     let record =
         |(age, line): (i64, &str)| (r#"{service_name="shop"}"#.to_owned(), now() - age * SECOND, line.to_owned());
@@ -454,6 +455,7 @@ async fn a_pair_is_not_part_of_a_longer_one_and_members_of_lists_can_be_compared
         ("took:9*", &[4]),
         ("ERROR:django system:serviceaccount order:1001-*", &[7]),
         ("order:1001", &[8]),
+        ("to:bo@a.example type=40002 status:404", &[11]),
         ("tag:RILJ kind:log* res:failed", &[10]),
         ("name=Ann OR job:api OR sum<100 OR rows=1", &[8]),
         ("name:*lee job:*gateway", &[9]),

@@ -94,7 +94,7 @@ fn has_pair(text: &str, pair: &str) -> bool {
         () => (if regex("^[^:]*:[0-9]*$").is_match(pair) { "-" } else { ".-" }, ".-@+%'"),
     };
     let is_joined = |rest: &str| {
-        regex("[0-9]$").is_match(pair) && regex("^,[0-9]").is_match(rest)
+        regex("[0-9]$").is_match(pair) && regex("^,[0-9]{1,3}([^0-9]|$)").is_match(rest)
             || regex(r"^\|[0-9a-z][^=\s]*(\s|$)").is_match(rest) && text.matches('|').count() == 1
     };
     text.match_indices(pair).any(|(at, _)| {
@@ -109,15 +109,25 @@ fn is_cut(value: &str, test: &ValueTest) -> bool {
     matches!(test, ValueTest::Any(_)) && regex("^'[^']*$").is_match(value)
 }
 
+fn unbracketed(value: &str) -> &str {
+    if regex("(?s)^<.*>$").is_match(value) { &value[1..value.len() - 1] } else { value }
+}
+
 fn listed_pairs(line: &str) -> Vec<(String, String)> {
     let pair = |(at, _): (usize, &str)| {
         let (before, rest) = (&line[..at], &line[at + 1..]);
         let key = regex(r"[\pL\pN_.-]+$").find(before)?.range();
         (regex(r"[,;，(\[{']$").is_match(&before[..key.start]) || rest.starts_with(['\'', '"'])).then_some(())?;
         let quoted = regex(r#"^('[^']*'|"[^"]*")"#).find(rest).map(|found| &rest[1..found.end() - 1]);
-        let bare = regex(r"^([0-9](,[0-9])+|[^\s,;，)\]}])+").find(rest).map(|found| &rest[found.range()]);
+        let groups =
+            |at: usize| regex("[0-9]$").is_match(&rest[..at]) && regex("^,[0-9]{1,3}([^0-9]|$)").is_match(&rest[at..]);
+        let end = regex(r"[\s,;，)\]}]").find_iter(rest).map(|found| found.start()).find(|at| !groups(*at));
+        let bare = Some(&rest[..end.unwrap_or(rest.len())]);
         let value = if rest.starts_with(['\'', '"']) { quoted } else { bare };
-        Some((field_name(&before[key]).into_owned(), value.filter(|value| !value.is_empty())?.to_owned()))
+        Some((
+            field_name(&before[key]).into_owned(),
+            value.map(unbracketed).filter(|value| !value.is_empty())?.to_owned(),
+        ))
     };
     line.match_indices('=').filter_map(pair).collect()
 }
@@ -221,7 +231,7 @@ fn satisfies(value: &str, test: &ValueTest) -> bool {
                 Some(rest) => &rest[usize::from(rest.starts_with('\''))..],
                 None => own,
             };
-            let own = Some(own).filter(|own| !own.is_empty());
+            let own = Some(unbracketed(own)).filter(|own| !own.is_empty());
             let mut values =
                 elements.map(|(_, element)| element).chain(own.into_iter().chain([value]).map(str::to_owned));
             values.any(|value| satisfies(&value, test))

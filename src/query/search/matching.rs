@@ -63,7 +63,7 @@ pub(crate) fn any_passes(value: &str, passes: &dyn Fn(&str) -> bool) -> bool {
         let own = value.split_once(SEPARATORS).filter(|(_, rest)| is_last_or_pair(rest)).map_or(value, |(own, _)| own);
         let own = own.trim_end_matches(CLOSING_BRACKETS);
         // The audit log of Linux has a list of pairs within single quotes.
-        own.strip_suffix('\'').map_or(own, |rest| rest.strip_prefix('\'').unwrap_or(rest))
+        unbracketed(own.strip_suffix('\'').map_or(own, |rest| rest.strip_prefix('\'').unwrap_or(rest)))
     };
     passes(value)
         || value.starts_with('[') && has_member(value, "", passes)
@@ -91,13 +91,19 @@ pub(crate) fn listed_values<'l>(line: &'l str, name: &str) -> impl Iterator<Item
             };
             &rest[..rest.char_indices().take(LISTED_BYTES_MAX).find(ends).map_or(rest.len(), |(at, _)| at)]
         };
-        Some(value).filter(|value| (1..=LISTED_BYTES_MAX).contains(&value.len()))
+        Some(unbracketed(value)).filter(|value| (1..=LISTED_BYTES_MAX).contains(&value.len()))
     })
 }
 
-/// Returns true if a comma between two digits is at `at`, as in `1,250`.
+/// Mail servers write `to=<ann@a.example>`.
+fn unbracketed(value: &str) -> &str {
+    value.strip_prefix('<').and_then(|rest| rest.strip_suffix('>')).unwrap_or(value)
+}
+
+/// Returns true if a comma between a digit and up to three more is at `at`, as in `1,250`.
 fn is_in_number(text: &str, at: usize) -> bool {
-    matches!(text.as_bytes().get(at.wrapping_sub(1)..at + 2), Some([b'0'..=b'9', b',', b'0'..=b'9']))
+    let digits = || text[at + 1..].bytes().take(4).take_while(u8::is_ascii_digit).count();
+    matches!(text.as_bytes().get(at.wrapping_sub(1)..=at), Some([b'0'..=b'9', b','])) && (1..=3).contains(&digits())
 }
 
 /// Returns true if a JSON text has a passing value at the path `name`, whose keys are joined by `_`. Arrays are not part of a path.

@@ -448,9 +448,9 @@ impl<'a> SearchParser<'a> {
         if name == "level" && parts.len() > 1 {
             return SearchExpr::Any(vec![levels_that_fit(&parts), self.value_term(name, ValueTest::Fits(parts), None)]);
         }
-        let pairs =
-            written.map(str::to_owned).into_iter().chain((parts.len() == 1).then(|| format!("{name}={}", parts[0])));
-        let pairs = pairs.map(SearchExpr::Pair).collect();
+        let spellings =
+            ["=", ": "].into_iter().filter(|_| parts.len() == 1).map(|sign| format!("{name}{sign}{}", parts[0]));
+        let pairs = written.map(str::to_owned).into_iter().chain(spellings).map(SearchExpr::Pair).collect();
         self.in_any_place(name, ValueTest::Fits(parts), pairs)
     }
 

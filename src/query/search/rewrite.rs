@@ -370,7 +370,7 @@ impl<'a> Rewriter<'a> {
         }
         let word = self.word();
         // At the end of a word, `?` is more likely punctuation.
-        if has_wildcard(word) && !word.ends_with('?') {
+        if has_wildcard(word) && !word.ends_with('?') && !word.contains('.') {
             return self.changed(format!("~\"(?i){}\"", word.replace('?', ".")));
         }
         self.without_suffix(word).to_owned()
@@ -532,7 +532,8 @@ impl<'a> Rewriter<'a> {
                 self.changed(format!("{name}:ip({value})"))
             }
             ":" if !is_quoted && has_wildcard(&value) => {
-                self.changed(format!("{name}:~\"(?i)\\b{}\\b\"", value.replace('?', ".")))
+                let (start, end) = if name == MESSAGE { (r"\b", r"\b") } else { ("^", "$") };
+                self.changed(format!("{name}:~\"(?i){start}{}{end}\"", value.replace('.', r"\.").replace('?', ".")))
             }
             // Kibana looks for words in a message. That matters for a number, which is often a part of another.
             ":" if name == MESSAGE && !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit()) => {
@@ -556,7 +557,7 @@ impl<'a> Rewriter<'a> {
 fn has_wildcard(word: &str) -> bool {
     !word.starts_with('?')
         && word.contains('?')
-        && word.chars().all(|it| "?-_".contains(it) || it.is_ascii_alphanumeric())
+        && word.chars().all(|it| "?-_.".contains(it) || it.is_ascii_alphanumeric())
 }
 
 /// Returns the term for a value that may have wildcards and any other characters.
@@ -601,7 +602,7 @@ mod tests {
             ("a:1 NOT DEBUG and not warm", "a:1 -DEBUG -warm"),
             ("payment gateway error NOT Timeout", "payment gateway error -Timeout"),
             ("one two three | where a=1 OR b=2 AND c=3", "one two three a=1 OR (b=2 c=3)"),
-            ("NOT s:50? | where isnull(a) isnotnull(b)", r#"-s:~"(?i)\b50.\b" -a:* b:*"#),
+            ("NOT s:50? | where isnull(a) isnotnull(b)", r#"-s:~"(?i)^50.$" -a:* b:*"#),
             ("search a OR b latest=now", "a OR b"),
             ("kiba?a message:500", r#"~"(?i)kiba.a" message:~"\b500\b""#),
             (r"path:a\/b | where n>1", "path:a/b n>1"),

@@ -52,7 +52,7 @@ fn a_stored_search_keeps_its_meaning_where_a_new_one_is_corrected() {
     for (text, stored, new) in [
         ("503 *503* timeout", "(<503> <503> <timeout>)", "([503] <503> <timeout>)"),
         ("n>=5", "(n>=Number(5.0) or <n>=5>)", "(n>=Number(5.0)|(<n> member n) or [n>=5])"),
-        ("a.b:1", "a_b~1|<a.b:1>", "a_b~1|(<b> (member a_b or [a.b:1] or [a.b=1]))"),
+        ("a.b:1", "a_b~1|<a.b:1>", "a_b~1|(<b> (member a_b or [a.b:1] or [a.b=1] or [a.b: 1]))"),
         ("message:=ok", "message=ok", "message=ok|line=ok"),
         (
             "level:=ERROR level:wa*",

@@ -15,7 +15,7 @@ use clap::{Args as ClapArgs, Subcommand};
 #[command(after_help = r#"Examples:
   millpond delete '{app="api"} |= "hunter2"' --since 30d --dry-run  count the records and show a few
   millpond delete '{app="api"} |= "hunter2"' --since 30d            count them, ask, and delete them
-  millpond delete 'service:api user_id:=42' --since 30d             the same with a plain search
+  millpond delete 'service:api user_id=42' --since 30d              the same with a plain search
   millpond delete '{app="old"}' --since 1970-01-01 --tenant acme --yes
   millpond delete status 3f9c2a7be0d14c55 --wait
 
