@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use millpond_core::id::ShardId;
 use millpond_core::query::QueryError;
+use millpond_core::query::merge::ResultRecord;
 use millpond_core::query::plan::OffsetQuery;
 use millpond_core::rules::matches::MatchBatch;
 use millpond_core::rules::rule::{Rule, RuleQuery};
@@ -19,6 +20,10 @@ use super::{AlertsHandle, RetryPause, RuleFailure, scope_of};
 
 /// How long a rule with a backlog reads before it notifies of what it has.
 const BACKLOG_WAIT: Duration = Duration::from_millis(500);
+
+/// A rule keeps its tenant's slot a millisecond longer for each of these that it has matched, up to `PACE_MAX`.
+const PACED_BYTES: usize = 2 << 10;
+const PACE_MAX: Duration = Duration::from_millis(40);
 
 /// The end of each shard. Empty until the first poll.
 pub(super) type ShardEnds = Arc<Vec<Result<u64, QueryError>>>;
@@ -119,8 +124,8 @@ async fn read(term: &Term, rule: &Rule, ends: &ShardEnds, batch: &mut MatchBatch
     let known = (0..).map(ShardId).zip(ends.iter()).filter_map(|(shard, end)| Some((shard, *end.as_ref().ok()?)));
     let mut behind: Vec<_> = known.filter(|(shard, end)| batch.offset(*shard) < *end).collect();
     if !behind.is_empty() {
-        let _slot = term.match_slots.acquire(&rule.identity.tenant).await;
-        let (scope, began) = (scope_of(rule), Instant::now());
+        let [_own, shared] = term.match_slots.acquire(&rule.identity.tenant).await;
+        let (scope, began, mut bytes) = (scope_of(rule), Instant::now(), 0);
         while !behind.is_empty() && began.elapsed() < BACKLOG_WAIT {
             for (shard, end) in std::mem::take(&mut behind) {
                 let from = term.empty_ranges.skip(&term.alerts, &scope, shard, batch.offset(shard)..end).await;
@@ -134,12 +139,11 @@ async fn read(term: &Term, rule: &Rule, ends: &ShardEnds, batch: &mut MatchBatch
                     limit: limits::MATCH_RECORDS_PER_READ,
                     since: None,
                 };
-                match term
-                    .alerts
-                    .queries
-                    .matching_records(shard, query, &scope, |records, next| batch.add(by, shard, &records, next))
-                    .await
-                {
+                let add = |records: Vec<ResultRecord>, next| {
+                    bytes += records.iter().map(|record| record.line.len()).sum::<usize>();
+                    batch.add(by, shard, &records, next);
+                };
+                match term.alerts.queries.matching_records(shard, query, &scope, add).await {
                     Ok(()) => behind.extend((from + 1..end).contains(&batch.offset(shard)).then_some((shard, end))),
                     Err(error) => {
                         if let QueryError::Removed { first, .. } = error {
@@ -149,6 +153,11 @@ async fn read(term: &Term, rule: &Rule, ends: &ShardEnds, batch: &mut MatchBatch
                     }
                 }
             }
+        }
+        // All rules wake at the same poll. If many stored large matches at once, they would take the cores from other tenants.
+        drop(shared);
+        if bytes >= PACED_BYTES {
+            sleep(Duration::from_millis((bytes / PACED_BYTES) as u64).min(PACE_MAX)).await;
         }
     }
     failure.map(RuleFailure::Query)
