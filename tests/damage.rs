@@ -47,8 +47,11 @@ fn spread_over(segment: &Path) -> impl Iterator<Item = u64> + use<> {
     (1..16).map(move |sixteenth| sixteenth * len / 16)
 }
 
+/// Writes all damage at once. A running node could otherwise repair the file in between, and the rest would damage the replacement.
 fn damage_records(segment: &Path) {
-    spread_over(segment).for_each(|at| flip_bit(segment, at));
+    let (file, mut bytes) = (OpenOptions::new().write(true).open(segment).unwrap(), fs::read(segment).unwrap());
+    spread_over(segment).for_each(|at| bytes[at as usize] ^= 0x10);
+    file.write_all_at(&bytes, 0).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -203,8 +206,11 @@ async fn files_damaged_on_a_running_node_are_repaired_when_read() {
     assert!(found == lines, "{} records of {}", found.len(), lines.len());
     wait_for_local_lines(&world, 2, shard, &lines).await;
     wait_for_repairs(&world, 2, 2).await;
-    let after: Vec<Vec<u8>> = damaged_files.iter().map(|path| fs::read(path).unwrap()).collect();
-    assert!(before == after, "the repaired files must equal the originals");
+    for (path, before) in damaged_files.iter().zip(before) {
+        let after = fs::read(path).unwrap();
+        let changed = before.iter().zip(&after).filter(|(before, after)| before != after).count();
+        assert_eq!((after.len(), changed), (before.len(), 0), "the length and the changed bytes of {path:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
