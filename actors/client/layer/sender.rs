@@ -77,6 +77,12 @@ struct Sender {
 /// The layer has been dropped while the cluster is away. Its remaining events stay pending.
 struct Abandoned;
 
+fn add(batch: &mut PushStreamEncoder, event: &QueuedEvent) {
+    let (line, mut fields) = event.line_and_fields();
+    let line = fit(line, &mut fields);
+    batch.push(to_nanos(event.time), line, fields);
+}
+
 impl Sender {
     async fn run(mut self) -> Result<(), Abandoned> {
         loop {
@@ -104,24 +110,35 @@ impl Sender {
 
     /// Sends `first` and the events after it. Returns true if the batch was full, so that more may be waiting.
     async fn send_batch(&mut self, mut first: Option<QueuedEvent>) -> Result<bool, Abandoned> {
-        let (mut batch, mut bytes) = (PushStreamEncoder::new(&self.labels), 0);
+        let (mut batch, mut events) = (PushStreamEncoder::new(&self.labels), Vec::new());
         while batch.encoded_bytes() < BATCH_BYTES
             && let Some(event) = first.take().or_else(|| self.events.try_recv().ok())
         {
-            let (line, mut fields) = event.line_and_fields();
-            let line = fit(line, &mut fields);
-            batch.push(to_nanos(event.time), line, fields);
-            bytes += event.bytes();
+            add(&mut batch, &event);
+            events.push(event);
         }
-        if batch.records() > 0 {
-            let stored = self.push(&batch).await?;
-            self.queue.release(bytes);
+        let is_full = batch.encoded_bytes() >= BATCH_BYTES;
+        let mut parts = Vec::from_iter((!events.is_empty()).then_some((batch, &events[..])));
+        while let Some((batch, events)) = parts.pop() {
+            let stored = match self.push(&batch).await? {
+                None if events.len() > 1 => {
+                    let (earlier, later) = events.split_at(events.len() / 2);
+                    for half in [later, earlier] {
+                        let mut batch = PushStreamEncoder::new(&self.labels);
+                        half.iter().for_each(|event| add(&mut batch, event));
+                        parts.push((batch, half));
+                    }
+                    continue;
+                }
+                stored => stored.unwrap_or(0),
+            };
+            self.queue.release(events.iter().map(QueuedEvent::bytes).sum());
             self.queue.advance(|progress| {
                 progress.stored += stored as u64;
-                progress.rejected += (batch.records() - stored) as u64;
+                progress.rejected += (events.len() - stored) as u64;
             });
         }
-        Ok(batch.encoded_bytes() >= BATCH_BYTES)
+        Ok(is_full)
     }
 
     /// Sends a record about the events that were dropped since the last such record. It has its own request, so that its fate is known.
@@ -136,7 +153,7 @@ impl Sender {
         let fields = [("detected_level", "warn"), ("target", "millpond_client"), ("dropped_events", &count)];
         let mut report = PushStreamEncoder::new(&self.labels);
         report.push(to_nanos(SystemTime::now()), &line, fields);
-        let is_stored = self.push(&report).await? > 0;
+        let is_stored = self.push(&report).await? == Some(1);
         self.queue.advance(|progress| {
             progress.report_attempted = dropped;
             if is_stored {
@@ -146,21 +163,20 @@ impl Sender {
         Ok(())
     }
 
-    /// Pushes until a node decides. Returns the number of stored records.
-    async fn push(&mut self, batch: &PushStreamEncoder) -> Result<usize, Abandoned> {
+    /// Pushes until a node decides. Returns the number of stored records, or `None` if the batch is too large for a proxy.
+    async fn push(&mut self, batch: &PushStreamEncoder) -> Result<Option<usize>, Abandoned> {
         let (key, body) = (random::key(), encode([batch]));
         loop {
             let Err(error) = self.client.push_encoded(&key, body.clone()).await else {
                 self.queue.progress().last_error = None;
-                return Ok(batch.records());
+                return Ok(Some(batch.records()));
             };
             self.complain(&error);
             if let Some((stored, _)) = self.client.final_rejection(&key, &error).await {
-                return Ok(stored.min(batch.records() - 1));
+                return Ok(Some(stored.min(batch.records() - 1)));
             }
-            // Smaller batches still pass, and the queue is only in memory.
             if matches!(error, Error::Refused { status: 413, .. } | Error::RefusedWithCode { status: 413, .. }) {
-                return Ok(0);
+                return Ok(None);
             }
             if self.events.is_closed() {
                 return Err(Abandoned);

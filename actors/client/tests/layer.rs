@@ -9,7 +9,7 @@ use tokio::runtime::Runtime;
 use tracing::{Dispatch, dispatcher, error, field, info, info_span, warn};
 use tracing_subscriber::prelude::*;
 
-use crate::mock::{Entry, MockNode, Reply, WAIT, status, wait_until};
+use crate::mock::{Entry, MockNode, Reply, Request, WAIT, status, wait_until};
 
 struct Fixture {
     runtime: Runtime,
@@ -122,6 +122,17 @@ fn a_batch_is_kept_while_a_proxy_refuses_it() {
     fixture.emit(|| info!("event"));
     assert_eq!(counts(fixture.guard.flush(WAIT)), [1, 0, 0]);
     assert_eq!(fixture.node.pushes().len(), 5);
+}
+
+#[test]
+fn a_batch_that_is_too_large_for_a_proxy_is_sent_in_parts_and_in_order() {
+    let fits = |push: &Request| push.streams()[0].entries.len() <= 2;
+    let node = MockNode::start(move |push| if fits(push) { status(204, "") } else { status(413, "too large") });
+    let fixture = Fixture::new(node, |layer| layer);
+    fixture.emit(|| (0..7).for_each(|at| info!("{at}")));
+    assert_eq!(counts(fixture.guard.flush(WAIT)), [7, 0, 0]);
+    let stored = fixture.node.pushes().into_iter().filter(fits).flat_map(|push| push.streams().remove(0).entries);
+    assert_eq!(String::from_iter(stored.map(|entry| entry.line)), "0123456");
 }
 
 #[test]
