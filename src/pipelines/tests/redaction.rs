@@ -535,6 +535,19 @@ fn a_value_is_replaced_if_another_member_or_element_has_its_secret_name() {
 #[test]
 fn secrets_are_replaced_in_the_notations_of_go_gson_erlang_and_clojure() {
     for (line, expected) in [
+        ("mysql://root:P@ss#1@db/x postgres://a:2024/b@db", "mysql://root:#@db/x postgres://a:#@db"),
+        ("mysql://db:3306/x?user=a@b http://h:80/@a/b", "mysql://db:3306/x?user=a@b http://h:80/@a/b"),
+        ("jdbc:oracle:thin:scott/tiger@//db a:pw@unix(/s)/x", "jdbc:oracle:thin:scott/#@//db a:#@unix(/s)/x"),
+        ("smtp://me@srv:pw@mail:587 pg://db/x?password=pw&a=1", "smtp://me@srv:#@mail:587 pg://db/x?password=#&a=1"),
+        (
+            "sqlserver://db:1433;user=a@b mysql://a:1,b:2/x?user=a@b",
+            "sqlserver://db:1433;user=a@b mysql://a:1,b:2/x?user=a@b",
+        ),
+        (
+            "<a>redis://db:6379/0</a>a@b oracle:thin:c##a/pw@db,a@b",
+            "<a>redis://db:6379/0</a>a@b oracle:thin:c##a/#@db,a@b",
+        ),
+        ("10001:pw@tcp(db) dsn=7:pw@tcp(db)", "10001:#@tcp(db) dsn=7:#@tcp(db)"),
         ("dial app:a@b/c@tcp(db:3306)/x, then root@tcp(db)/x", "dial app:#@tcp(db:3306)/x, then root@tcp(db)/x"),
         (
             "[13:10:01]连接失败，app:/a==@tcp(db)/x 13:10:01Z|dsn=root@tcp(db)",

@@ -11,7 +11,7 @@ use crate::stages::query::reason;
 
 /// Tokens with a fixed prefix, then credentials that the text before them gives away. Each starts or ends with a literal, so it is found
 /// quickly.
-const TOKENS: [&str; 4] = [
+const TOKENS: [&str; 5] = [
     concat!(
         r"eyJ[\w-]{8,}\.[\w-]{2,}\.[\w-]*(?:\.[\w-]+\.[\w-]+)?",
         r"|mpt_[0-9a-f]{64}",
@@ -26,14 +26,25 @@ const TOKENS: [&str; 4] = [
     concat!(
         r"(?:Bearer|bearer|BEARER)(?: +|%20|\+)(?P<secret>[\w.~+/%-]{16,}=*)",
         r"|Basic +(?P<secret2>[A-Za-z0-9+/]+[A-Z][A-Za-z0-9+/]{4,}=*|[A-Za-z0-9+/]{2,}=+)",
+        // The URL of a database has no `@` in its path, so a password may have `#`, `/` and `?` too.
+        r"|(?:ql|db|gres|rediss?|amqps?|oracle|clickhouse|sqlserver)(?:\+\w+)?://[\w.%-]*:",
+        r#"(?P<secret3>[^[:^graph:]"\\,;=|<>]+)@"#,
+        r#"|oracle:(?:thin|oci):[\w#$]+/(?P<secret4>[^[:^graph:]"\\@]+|"[^"\s]+")@"#,
+        r#"|[?&;](?:[Pp]assword|pwd|PWD)=(?P<secret5>[^[:^graph:]"\\&;]+)"#,
     ),
-    // After the colon, digits up to a slash or a query are a port.
-    r#":(?://|\\/\\/)[^\s:/@"\\]*:(?P<secret>(?:[^\s/?#"\\]|\\u00)+|\d*[^\s\d/?#"\\@](?:[^\s"\\@]|\\/|\\u00)*)@"#,
-    // The address of a MySQL server, as Go's driver spells it. A password with a colon must not look like a list or a URL.
+    // After the colon, digits up to a slash or a query are a port, and so are those before further hosts or options.
     concat!(
-        r#"\b[A-Za-z_]\w*:(?P<secret>(?:[^\s"\\:，。；：、]|\\u00)+"#,
+        r#":(?://|\\/\\/)[^\s:/"\\]*:(?P<secret>"#,
+        r#"(?:[^\s\d/?#"\\]|\d+[^\s\d/?#"\\,;]|\d*\\u00)(?:[^\s/?#"\\]|\\u00)*|\d+(?:[,;][^\s/?#"\\=]*)?"#,
+        r#"|(?:[^\s\d/?#"\\@]|\d+[^\s\d/?#"\\@,;])(?:[^\s"\\@]|\\/|\\u00)*)@"#,
+    ),
+    // The address of a MySQL server, as Go's driver spells it. A password with a colon must not look like a list or a URL, and a
+    // numeric user not like the end of a time.
+    concat!(
+        r#"(?:\b[A-Za-z_]|(?:^|[\s"'=(])\d)\w*:(?P<secret>(?:[^\s"\\:，。；：、]|\\u00)+"#,
         r#"|[^[:^graph:]"\\,;|/](?:[^[:^graph:]"\\,;|]|\\u00)*)@tcp\("#,
     ),
+    r#"\b[A-Za-z_]\w*:(?P<secret>[^[:^graph:]"\\,;|]+)@unix\("#,
 ];
 
 /// Returns true if the line looks like one from the body of a PEM or OpenSSH key, which a reader of files makes a record of its own.
