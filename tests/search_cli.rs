@@ -448,7 +448,7 @@ async fn a_pair_is_not_part_of_a_longer_one_and_members_of_lists_can_be_compared
     push(&world, "fake", (1..).zip(texts).map(record)).await;
     for (search, expected) in [
         ("login:ann", &[0][..]),
-        ("login=ann OR path=/api OR amount=1", &[]),
+        ("login=ann OR path=/api OR amount=1", &[0]),
         ("example:443 id=auth0", &[3]),
         ("id=auth0", &[3]),
         ("took:>100", &[4, 5, 6]),
@@ -473,7 +473,11 @@ async fn a_pair_is_not_part_of_a_longer_one_and_members_of_lists_can_be_compared
         assert_eq!(world.run(&["search", search, "--count", "--node", &url]).await.trim(), count);
     }
     assert!(lines(&url, "search ok=1 -o csv --columns took").await[1].trim_end().ends_with(",900"));
-    assert!(run(&url, "search took:>750 --values took").await.errors.contains("took is missing or misread"));
+    assert!(run(&url, "search took:>750 --values took").await.errors.contains("took counts as missing in 1"));
+    assert!(lines(&url, "search took=800 -o csv --columns took").await[1].trim_end().ends_with(",800"));
+    assert!(world.post(1, "/api/v1/records", "text/plain", "mixed ms=5\nmixed, ms: 7\n").await.status.is_success());
+    let errors = run(&url, "stats mixed --measure sum(ms)").await.errors;
+    assert!(errors.contains("ms counts as missing in 1 of the records"), "{errors}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -70,6 +70,16 @@ fn a_pair_matches_neither_a_longer_name_nor_a_longer_value() {
         &others,
     );
     assert_matches("(uid=1000) at a.Foo.java:42:13", &["uid=10*", "Foo.java:42"], &["id=10*", "Foo.java:4"]);
+    let (found, others) =
+        (["n=42", "n:42", "n:=42", "n:4*", "n>41", r#"n:~"^42$""#], ["n=4", "n>42", "-n:42", "n!=42"]);
+    for line in [r#"INFO login {"n":42}"#, "login {'n': 42}", "n = 42", "failed, n: 42.", r#"{"msg":"with n=42"}"#] {
+        assert_matches(line, &found, &others);
+    }
+    assert_matches("for n=42. User(id=7, name=Ann Lee) t=[a, b]", &["n:42", r#"name:"Ann Lee""#, "t:b"], &["t:c"]);
+    let found = ["user:=ann", r#"user:~"^ann$""#, "reason:*timed*", "took:>1s", "cpu:>90", r#"name:="A b""#];
+    assert_matches("user=ann, reason=Read timed out took=1500 ms cpu=95% name='A b'", &found, &["-user:=ann"]);
+    assert_matches("size=5 MB rows=1,250 ok", &["size:>1MB", "rows:>1000"], &["size:<1KB", "rows:<1000"]);
+    assert_matches("{ id: 7, user: { id: 42 } } city: New York, ok", &["id:7", "user.id:42"], &["id=42", "city:New"]);
     assert_matches("a=1,b=2", &["a:1", "b:2", "a=1"], &["a:2", "a!=1"]);
 }
 

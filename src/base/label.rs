@@ -144,6 +144,25 @@ pub fn sent_name(stored: &str) -> &str {
     stored[stem.len()..].find(NUMBER_MARK).filter(|_| !stem.is_ascii()).map_or(stored, |at| &stored[..stem.len() + at])
 }
 
+/// Splits a name beyond ASCII that has a number, such as `城市_2`. That is how 0.2.0 stored a field if a later one had the same label name.
+pub fn split_number(stored: &str) -> Option<(Cow<'_, str>, u8)> {
+    let (stem, number) = (!stored.is_ascii()).then(|| stored.rsplit_once('_'))??;
+    number.parse().ok().filter(|number| *number > 1).map(|number| (field_name(stem), number))
+}
+
+/// Returns the stored name and the value of the field that was sent as `name` and numbered by 0.2.0. `fields` must have their stored order.
+pub fn numbered_field<'f>(
+    fields: impl Iterator<Item = (&'f str, &'f str)> + Clone,
+    name: &str,
+) -> Option<(&'f str, &'f str)> {
+    let numbered = fields.clone().enumerate().filter_map(|(at, field)| {
+        let (_, number) = split_number(field.0).filter(|(stem, _)| stem == name)?;
+        fields.clone().skip(at).any(|(later, _)| label_name(later) == label_name(name)).then_some((number, field))
+    });
+    // A lower number was taken by a field that was sent with it.
+    numbered.max().map(|(_, field)| field)
+}
+
 /// Appends `key` to a field name, replacing invalid characters. A leading digit is kept as it is.
 pub fn push_field_name(name: &mut String, key: &str) {
     name.extend(key.chars().map(|character| if is_field_name_char(character) { character } else { '_' }));

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use millpond_base::id::ShardId;
+use millpond_base::label::numbered_field;
 use millpond_base::limits;
 use millpond_query::merge::ResultRecord;
 use millpond_query::pipeline::is_key_of;
@@ -57,7 +58,12 @@ fn field<'a>(record: &'a ResultRecord, name: &str) -> Option<&'a str> {
     let in_pairs = |pairs: &'a [(String, String)]| {
         pairs.iter().find(|(key, _)| is_key_of(key, name)).map(|(_, value)| value.as_str())
     };
-    in_pairs(&record.parsed).or_else(|| record.labels.get(name)).or_else(|| in_pairs(&record.metadata))
+    let by_number =
+        || numbered_field(record.metadata.iter().map(|(key, value)| (&**key, &**value)), name).map(|(_, value)| value);
+    in_pairs(&record.parsed)
+        .or_else(|| record.labels.get(name))
+        .or_else(|| in_pairs(&record.metadata))
+        .or_else(by_number)
 }
 
 impl MatchBatch {

@@ -192,11 +192,11 @@ async fn a_label_or_field_that_was_stored_under_its_ascii_name_is_found_by_the_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_finds_what_0_2_has_numbered_and_not_another_name_with_its_ascii_form() {
+async fn a_name_finds_neither_one_with_a_number_nor_another_with_its_ascii_form() {
     let world = sales().await;
     let body = [
-        json!({ "message": "numbered", "用户": "乙", "城市_2": "上海" }),
-        json!({ "message": "sent so", "城市_2": "上海" }),
+        json!({ "message": "named", "用户": "乙", "城市": "上海" }),
+        json!({ "message": "sent so", "城市_2": "上海", "用户": "乙" }),
         json!({ "message": "label", "labels": { "环境": "上海", "地方": "北京" } }),
         json!({ "message": r#"{"地区":"上海"}"#, "__": "上海" }),
         json!({ "message": "unknown", "__": "7" }),
@@ -205,8 +205,9 @@ async fn a_name_finds_what_0_2_has_numbered_and_not_another_name_with_its_ascii_
     assert!(world.post(1, "/api/v1/records", "application/x-ndjson", body).await.status.is_success());
     for search in ["城市:上海", "城市:*"] {
         let csv = run(&world, &["search", search, "-o", "csv", "--columns", "城市"]).await;
-        assert!(csv.lines().count() == 2 && csv.ends_with(",numbered,上海\r\n"), "{search}: {csv}");
+        assert!(csv.lines().count() == 2 && csv.ends_with(",named,上海\r\n"), "{search}: {csv}");
     }
+    assert_eq!(run(&world, &["query", r#"{service_name=~".+"} | 城市="上海""#, "--raw"]).await, "named\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]

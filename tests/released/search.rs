@@ -38,6 +38,32 @@ async fn during_an_upgrade_a_retry_is_stored_once_and_a_chinese_name_gets_a_warn
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
+async fn a_field_that_0_2_has_numbered_is_found_by_the_name_that_it_was_sent_with() {
+    let mut world = TestCluster::start_with(&Release::by_commit("9c04e4d").binary(), |plan| plan.shards = 1).await;
+    let body = r#"{"message":"paid","地址":"家","地址_2":"公司","城市":"北京","用户":"甲"}"#;
+    let stored = world.post_with(1, "/api/v1/records", &[("content-type", "application/x-ndjson")], body).await;
+    assert!(stored.status.is_success());
+    for node in 1..=3 {
+        world.switch_to(node, this_build()).await;
+    }
+    wait_until("the upgrade is finished", WAIT_TIMEOUT, || async {
+        let finished = world.post_with(1, "/api/v1/upgrade/finish", &[JSON], "{}").await;
+        finished.status.is_success().then_some(()).ok_or(finished.text())
+    })
+    .await;
+    for (command, expected) in [
+        (&["search", "地址:家 -地址:公司", "--fields", "城市"][..], "城市=北京"),
+        (&["search", "paid", "-o", "csv", "--columns", "地址,地址_2"], ",paid,家,公司"),
+        (&["stats", "paid", "--by", "地址,城市", "-o", "csv"], "家,北京,1"),
+        (&["query", r#"{service_name=~".+"} | keep 城市 | 城市="北京""#], "paid"),
+    ] {
+        let output = world.run(&[command, &["--node", &world.url(1)]].concat()).await;
+        assert!(output.contains(expected), "{command:?}: {output}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn pages_work_during_an_upgrade_and_plain_search_once_it_is_finished() {

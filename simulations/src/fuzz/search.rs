@@ -69,6 +69,11 @@ pub(super) fn run(
 ) -> FuzzTargetResult {
     let (kind, text) = text(mutator, corpus);
     current_input.input(kind, text.as_bytes());
+    // A search has the signs, quotes and brackets of a line with pairs.
+    let has_empty = |name| search::pairs::any_value(&text, name, &mut |readings| readings.contains(&""));
+    if ["user", "status", "message"].into_iter().any(has_empty) {
+        return Err("the text has an empty value when it is read as a line".to_owned());
+    }
     if let Some(rewrite) = search::rewrite::rewrite(&text) {
         search::parse(&rewrite.search)
             .map_err(|error| format!("the rewrite {:?} is invalid: {error}", rewrite.search))?;

@@ -100,7 +100,12 @@ pub(super) fn line_keys(line: &str) -> Vec<(String, String)> {
     if line.trim_start_matches(SPACE).starts_with('{') {
         return ParsedJsonValue::parse_prefix(line).map(|json| json.properties(line)).unwrap_or_default();
     }
-    logfmt_pairs(line, false, &['"']).0.into_iter().filter(|(_, value)| !value.is_empty()).collect()
+    logfmt_keys(line).into_iter().map(|(key, value, _)| (key, value)).collect()
+}
+
+/// Returns the keys and values that `| extract()` finds in a text line, each with the text after it.
+pub(super) fn logfmt_keys(line: &str) -> Vec<(String, String, &str)> {
+    logfmt_pairs(line, false, &['"']).0.into_iter().filter(|(_, value, _)| !value.is_empty()).collect()
 }
 
 const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
@@ -258,17 +263,18 @@ fn steps(path: &str) -> Vec<JsonPathElement> {
 /// Parses logfmt pairs in order, and returns whether the whole line was parsed. A bare key gets an empty value. A malformed pair is
 /// skipped, or stops parsing in strict mode.
 pub(super) fn logfmt(line: &str, strict: bool) -> (Vec<(String, String)>, bool) {
-    logfmt_pairs(line, strict, &['=', '"'])
+    let (pairs, is_whole) = logfmt_pairs(line, strict, &['=', '"']);
+    (pairs.into_iter().map(|(key, value, _)| (key, value)).collect(), is_whole)
 }
 
 /// `forbidden` lists the characters that an unquoted value cannot have.
-fn logfmt_pairs(line: &str, strict: bool, forbidden: &[char]) -> (Vec<(String, String)>, bool) {
+fn logfmt_pairs<'l>(line: &'l str, strict: bool, forbidden: &[char]) -> (Vec<(String, String, &'l str)>, bool) {
     let (mut pairs, mut rest) = (Vec::new(), line.trim_start_matches(is_separator));
     while !rest.is_empty() {
         let word = rest.find(is_separator).unwrap_or(rest.len());
         match pair(rest, word, forbidden) {
-            Some((pair, after)) => {
-                pairs.push(pair);
+            Some(((key, value), after)) => {
+                pairs.push((key, value, after));
                 rest = after;
             }
             None if strict => return (pairs, false),

@@ -6,11 +6,12 @@ use millpond_core::label::field_name;
 use millpond_core::level::LogSeverity;
 use millpond_core::query::ip::IpRange;
 use millpond_core::query::search::ast::{Quantity, SearchExpr, ValueTest};
+use millpond_core::query::search::pairs::{any_element, any_value, own_part};
 use millpond_core::words::script;
 use serde_json::Value;
 
 use super::ReferenceRecord;
-use super::parsers::line_keys;
+use super::parsers::{line_keys, logfmt_keys};
 use super::pipeline::{comparison_holds, sanitize_label_name};
 use super::texts::{addresses, bytes, duration, number, regex, without_colours};
 
@@ -27,20 +28,22 @@ pub(super) fn matches(search: &SearchExpr, record: &ReferenceRecord) -> bool {
         }),
         SearchExpr::Pair(pair) => has_text(record, std::slice::from_ref(pair), |text| has_pair(text, &fold(pair))),
         SearchExpr::Line(test) => !record.line.is_empty() && satisfies(&record.line, test),
-        SearchExpr::Member { name, test } => {
-            let is_object = record.line.trim_start().starts_with('{');
-            let mut found = if is_object { members(&record.line) } else { listed_pairs(&record.line) };
-            for (field, value) in record.metadata.iter().filter(|(_, value)| value.starts_with('[')) {
-                found.extend(
-                    members(value).into_iter().map(|(path, value)| (format!("{}_{path}", field_name(field)), value)),
-                );
-            }
-            found.iter().any(|(path, value)| path == name && satisfies(value, test))
+        SearchExpr::Member { name, test } => record.metadata.iter().any(|(field, value)| {
+            let path = name.strip_prefix(&format!("{}_", field_name(field)));
+            path.is_some_and(|path| any_element(value, path, &mut |readings| any_satisfies(readings, test)))
+        }),
+        SearchExpr::Listed { name, test } => {
+            // Pairs in free text have no grammar to check against, but JSON has.
+            let mut members = members(&record.line).into_iter().filter(|(_, value)| record.line.contains(value));
+            members.any(|(path, value)| path == *name && satisfies(&value, test))
+                || any_value(&record.line, name, &mut |readings| any_satisfies(readings, test))
         }
         SearchExpr::Pattern(pattern) => fits_pattern(&record.line, pattern),
         SearchExpr::Value { name, test, otherwise } => match value(record, name) {
-            Some(value) if satisfies(&value, test) => true,
-            Some(value) if !is_cut(&value, test) || record.labels.contains_key(name) => false,
+            Some(value) if satisfies(&value, test) && !(compares_bytes(test) && is_doubtful(record, name)) => true,
+            Some(value) if !is_cut(&value, test) && !is_doubtful(record, name) || record.labels.contains_key(name) => {
+                false
+            }
             Some(_) | None => otherwise.as_ref().is_some_and(|otherwise| matches(otherwise, record)),
         },
     }
@@ -106,30 +109,40 @@ fn has_pair(text: &str, pair: &str) -> bool {
 }
 
 fn is_cut(value: &str, test: &ValueTest) -> bool {
-    matches!(test, ValueTest::Any(_)) && regex("^'[^']*$").is_match(value)
+    matches!(test, ValueTest::Any(_)) && regex(r"^('[^']*|\[[^\]]*)$").is_match(value)
 }
 
-fn unbracketed(value: &str) -> &str {
-    if regex("(?s)^<.*>$").is_match(value) { &value[1..value.len() - 1] } else { value }
-}
-
-fn listed_pairs(line: &str) -> Vec<(String, String)> {
-    let pair = |(at, _): (usize, &str)| {
-        let (before, rest) = (&line[..at], &line[at + 1..]);
-        let key = regex(r"[\pL\pN_.-]+$").find(before)?.range();
-        (regex(r"[,;，(\[{']$").is_match(&before[..key.start]) || rest.starts_with(['\'', '"'])).then_some(())?;
-        let quoted = regex(r#"^('[^']*'|"[^"]*")"#).find(rest).map(|found| &rest[1..found.end() - 1]);
-        let groups =
-            |at: usize| regex("[0-9]$").is_match(&rest[..at]) && regex("^,[0-9]{1,3}([^0-9]|$)").is_match(&rest[at..]);
-        let end = regex(r"[\s,;，)\]}]").find_iter(rest).map(|found| found.start()).find(|at| !groups(*at));
-        let bare = Some(&rest[..end.unwrap_or(rest.len())]);
-        let value = if rest.starts_with(['\'', '"']) { quoted } else { bare };
-        Some((
-            field_name(&before[key]).into_owned(),
-            value.map(unbracketed).filter(|value| !value.is_empty())?.to_owned(),
-        ))
+/// Returns true if the value of a name comes from a text line, in which it has punctuation or precedes a plain word.
+fn is_doubtful(record: &ReferenceRecord, name: &str) -> bool {
+    let hidden = name.strip_suffix("_extracted").filter(|hidden| record.labels.contains_key(*hidden));
+    let field = record.metadata.iter().rfind(|(own, _)| sanitize_label_name(own) == name);
+    let pairs = logfmt_keys(&record.line);
+    let pair = pairs.iter().find(|(own, ..)| sanitize_label_name(own) == name);
+    let is_prose = |(_, value, after): &(String, String, &str)| {
+        !record.line[..record.line.len() - after.len()].ends_with('"')
+            && (regex(r"[,;='\[<)\]}>]|[.:!?]$").is_match(value)
+                || regex(r"^[\x00- ]*[^\x00- ]").is_match(after)
+                    && !regex(r#"^[\x00- ]*[^\x00- ="]*="#).is_match(after))
     };
-    line.match_indices('=').filter_map(pair).collect()
+    name != "message"
+        && !record.labels.contains_key(name)
+        && hidden.is_none_or(|hidden| field_or_key(record, hidden).is_none())
+        && !record.line.trim_start_matches([' ', '\t', '\r', '\n']).starts_with('{')
+        && field.is_none_or(|(_, value)| value.is_empty())
+        && pair.is_some_and(is_prose)
+}
+
+fn any_satisfies(values: &[&str], test: &ValueTest) -> bool {
+    if compares_bytes(test) { satisfies(values[0], test) } else { values.iter().any(|value| satisfies(value, test)) }
+}
+
+fn compares_bytes(test: &ValueTest) -> bool {
+    match test {
+        ValueTest::Any(test) => compares_bytes(test),
+        ValueTest::Both(tests) => tests.iter().any(compares_bytes),
+        ValueTest::Compare(_, with) => matches!(with, Quantity::Bytes(_)),
+        ValueTest::Fits(_) | ValueTest::Regex(_) | ValueTest::Address(_) | ValueTest::OneOf(_) => false,
+    }
 }
 
 /// Returns the path and the text of each scalar in a JSON text that has an array.
@@ -223,18 +236,8 @@ fn satisfies(value: &str, test: &ValueTest) -> bool {
     match test {
         ValueTest::Fits(parts) => fits(&fold(value), parts),
         ValueTest::Any(test) => {
-            let elements = members(value).into_iter().filter(|(path, _)| path.is_empty() && value.starts_with('['));
-            let is_listed = regex(r"^[^,;，]*[,;，]([\pL\pN_.-]+=|$)").is_match(value);
-            let own = value.split([',', ';', '，']).next().filter(|_| is_listed).unwrap_or(value);
-            let own = own.trim_end_matches([')', ']', '}']);
-            let own = match own.strip_suffix('\'') {
-                Some(rest) => &rest[usize::from(rest.starts_with('\''))..],
-                None => own,
-            };
-            let own = Some(unbracketed(own)).filter(|own| !own.is_empty());
-            let mut values =
-                elements.map(|(_, element)| element).chain(own.into_iter().chain([value]).map(str::to_owned));
-            values.any(|value| satisfies(&value, test))
+            own_part(value).into_iter().chain([value]).any(|value| satisfies(value, test))
+                || any_element(value, "", &mut |readings| any_satisfies(readings, test))
         }
         ValueTest::Both(tests) => tests.iter().all(|test| satisfies(value, test)),
         ValueTest::Regex(pattern) => regex(pattern).is_match(value),

@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::label::{NUMBER_MARK, Spelling, label_name};
+use millpond_base::label::{NUMBER_MARK, Spelling, label_name, split_number};
 use millpond_base::limits::LABEL_NAME_BYTES_MAX;
 use millpond_base::record::SharedText;
 
 use super::TextPairs;
+use crate::protocol::kafka::HEADER_PREFIX;
 
 /// Bytes reserved for the suffix, such as `_2`, that makes a colliding field name unique.
 const SUFFIX_BYTES: usize = 8;
@@ -37,11 +38,27 @@ fn may_collide(fields: &TextPairs) -> bool {
     })
 }
 
+/// Moves a field such as `地址_2` behind those with the label name of `地址`, so that it is not taken for one that 0.2.0 has numbered. Kafka's
+/// headers keep their order.
+fn move_numbered(fields: &mut TextPairs) {
+    for at in (0..fields.len()).rev() {
+        let Some((stem, _)) = split_number(fields[at].0.as_str()).filter(|(stem, _)| !stem.starts_with(HEADER_PREFIX))
+        else {
+            continue;
+        };
+        let label = label_name(&stem).into_owned();
+        if let Some(last) = fields[at..].iter().rposition(|(later, _)| label_name(later.as_str()) == label) {
+            fields[at..=at + last].rotate_left(1);
+        }
+    }
+}
+
 /// Renames colliding fields. Returns true if a field was renamed or removed.
 pub(super) fn make_distinct(fields: &mut TextPairs) -> bool {
     if fields.len() < 2 || !may_collide(fields) {
         return false;
     }
+    move_numbered(fields);
     let query_name = |name: &str| label_name(name).into_owned();
     let mut taken: BTreeSet<String> = fields.iter().map(|(name, _)| query_name(name.as_str())).collect();
     if taken.len() == fields.len() {

@@ -13,7 +13,7 @@ use millpond_block::records::RecordReader;
 use millpond_block::selection::RowSelection;
 use millpond_block::{BlockError, ValueMapper};
 
-use super::fields::{ERROR, PipelineErrorKind, is_key_of, is_plain_name};
+use super::fields::{ERROR, PipelineErrorKind, is_key_of, is_plain_name, may_be_numbered};
 use super::labels::{CompiledLabelFilter, LabelTest, Verdict};
 use super::layout::LayoutCache;
 use super::projection::{ParsedLabels, Projection, ProjectionOutcome};
@@ -132,7 +132,10 @@ impl ColumnarPlan {
         };
         let has_stored_error = records.streams().iter().any(|stream| stream.labels.get(ERROR).is_some())
             || records.has_field(&|name| is_key_of(name, ERROR))?;
-        if !self.has_stored_filters || has_stored_error {
+        // Only the other fields of a record tell whether 0.2.0 has numbered one.
+        let is_numbered = |key: &str| may_be_numbered(&pipeline.named, key);
+        let has_numbered = pipeline.spelling == Spelling::Unicode && records.has_field(&is_numbered)?;
+        if !self.has_stored_filters || has_stored_error || has_numbered {
             columns.defer_all();
             return Ok(columns);
         }

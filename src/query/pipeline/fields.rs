@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use millpond_base::label::{Labels, Spelling, field_name, label_name};
+use millpond_base::label::{Labels, Spelling, field_name, label_name, numbered_field, split_number};
 use millpond_base::limits::{ERROR_DETAILS_BYTES_MAX, FIELD_BYTES_PER_RECORD_MAX, FIELDS_PER_RECORD_MAX};
 use millpond_base::mutant;
 
@@ -33,11 +33,12 @@ pub(crate) fn is_plain_name(name: &str) -> bool {
     unextracted(name).is_none() && name != ERROR && name != ERROR_DETAILS
 }
 
-/// Returns true if the stored field `name` could appear as one of `names`, with or without the `_extracted` suffix.
+/// Returns true if the stored field `name` could appear as one of `names`, with or without the `_extracted` suffix or a number.
 pub fn matches_any_name(names: &[String], name: &str) -> bool {
     names
         .iter()
         .any(|wanted| is_key_of(name, wanted) || unextracted(wanted).is_some_and(|wanted| is_key_of(name, wanted)))
+        || may_be_numbered(names, name)
 }
 
 /// Returns true if `name` is one of the spellings of a stored field or a key.
@@ -45,11 +46,9 @@ pub fn is_key_of(key: &str, name: &str) -> bool {
     may_be_key_of(key, name) && (label_name(key) == name || !key.is_ascii() && Spelling::Unicode.name_of(key) == name)
 }
 
-/// Returns true if `key` is a name beyond ASCII with a number, such as `城市_2`. Beside a field with the same ASCII name, 0.2.0 stored
-/// it that way.
-pub fn is_numbered(key: &str, name: &str) -> bool {
-    let is_number = |text: &str| text.parse::<u8>().is_ok_and(|number| number > 1);
-    !name.is_ascii() && key.rsplit_once('_').is_some_and(|(stem, number)| is_number(number) && is_key_of(stem, name))
+/// Returns true if 0.2.0 may have stored one of `names` as `key`.
+pub(super) fn may_be_numbered(names: &[String], key: &str) -> bool {
+    split_number(key).is_some_and(|(stem, _)| names.iter().any(|name| *name == stem))
 }
 
 /// Every spelling keeps a final letter, which rules out most keys at once.
@@ -170,6 +169,23 @@ impl<'a> RecordLabels<'a> {
             fields.put(RecordLabel { name, value: Cow::Borrowed(*value), origin: LabelOrigin::Metadata });
         }
         fields
+    }
+
+    /// Gives the fields that 0.2.0 has numbered the names that they were sent with, if those are among `names`.
+    pub(super) fn restore_names(&mut self, names: &'a [String]) {
+        if self.aliases.is_empty() {
+            return;
+        }
+        for name in names {
+            if let Some((stored, _)) = numbered_field(self.metadata.iter().copied(), name)
+                && let (Ok(at), Err(_)) = (self.find(&field_name(stored)), self.find(name))
+            {
+                let field = self.fields.remove(at);
+                self.aliases.iter_mut().filter(|(_, own)| *own == field.name).for_each(|(_, own)| own.clone_from(name));
+                self.aliases.push((field.name.to_string(), name.clone()));
+                self.put(RecordLabel { name: name.into(), ..field });
+            }
+        }
     }
 
     fn find(&self, name: &str) -> Place {

@@ -118,6 +118,10 @@ impl KeepOrDropStage {
         Ok(Self { choices: choices.iter().map(choice).collect::<Result<_, _>>()?, is_keep })
     }
 
+    pub(super) fn names(&self) -> impl Iterator<Item = &String> {
+        self.choices.iter().map(|(name, _)| name)
+    }
+
     pub(super) fn apply(&self, fields: &mut RecordLabels<'_>) {
         let chosen = |name: &str, ascii: Option<&str>, value: &str| {
             let fits =
@@ -145,7 +149,7 @@ const ESCAPE: u8 = 0x1b;
 const CONTROL: &[u8] = b"\xc2\x9b";
 
 /// Removes ECMA-48 control sequences. Returns `None` if the line has none.
-pub(super) fn decolorized(line: &str) -> Option<String> {
+pub(crate) fn decolorized(line: &str) -> Option<String> {
     if !line.as_bytes().contains(&ESCAPE) && memmem::find(line.as_bytes(), CONTROL).is_none() {
         return None;
     }

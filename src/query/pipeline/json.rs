@@ -339,7 +339,7 @@ fn plain_string_len(text: &[u8]) -> Option<usize> {
 }
 
 /// Unescapes a quoted string. Returns `None` if it has an invalid JSON escape.
-pub(super) fn unescaped(quoted: &str) -> Option<Cow<'_, str>> {
+pub(crate) fn unescaped(quoted: &str) -> Option<Cow<'_, str>> {
     JsonReader { text: quoted, at: 0, depth: 0, lenient: true }.string().ok()
 }
 

@@ -13,28 +13,38 @@ use super::json::unescaped;
 use super::{LabelSink, LineParseError, LineParser, PipelineErrorKind};
 use crate::ast::LabelExtraction;
 
+/// Follows an unquoted value that has punctuation or precedes a plain word, as in `user=ann, reason=timed out`. Such a line is not logfmt.
+/// It is a noncharacter, and depends only on a template's constant text.
+pub(super) const DOUBTFUL: char = '\u{ffff}';
+
 /// The `| logfmt` stage.
 pub(super) struct LogfmtParser {
     strict: bool,
     keep_empty: bool,
     /// Whether an unquoted value may contain `=`, as URLs and Base64 do.
     allows_equals: bool,
+    /// Whether [`DOUBTFUL`] is appended to values.
+    marks: bool,
     /// The (label, key) pairs to extract. Empty means all keys.
     keys: Vec<(String, String)>,
 }
 
 impl LogfmtParser {
     /// The parser of `| extract()`.
-    pub(super) const LENIENT: Self = Self { strict: false, keep_empty: false, allows_equals: true, keys: Vec::new() };
+    pub(super) const LENIENT: Self =
+        Self { strict: false, keep_empty: false, allows_equals: true, marks: false, keys: Vec::new() };
+    /// The parser of a search.
+    pub(super) const MARKING: Self =
+        Self { strict: false, keep_empty: false, allows_equals: true, marks: true, keys: Vec::new() };
 
     /// Returns a parser that reports every pair, including those without a value.
     pub(super) fn for_all_pairs(strict: bool, allows_equals: bool) -> Self {
-        Self { strict, keep_empty: true, allows_equals, keys: Vec::new() }
+        Self { strict, keep_empty: true, allows_equals, marks: false, keys: Vec::new() }
     }
 
     pub(super) fn new(strict: bool, keep_empty: bool, fields: &[LabelExtraction]) -> Self {
         let keys = fields.iter().map(|field| (field.label.clone(), field.expression.clone())).collect();
-        Self { strict, keep_empty, allows_equals: false, keys }
+        Self { strict, keep_empty, allows_equals: false, marks: false, keys }
     }
 
     /// Returns true if no line can cause an error, and each pair gives at most one label.
@@ -59,7 +69,8 @@ impl LineParser for LogfmtParser {
             };
             if self.keys.is_empty() {
                 if self.keep_empty || !value.is_empty() {
-                    found(field_name(key), value)?;
+                    let is_doubtful = self.marks && scanner.is_doubtful(&value);
+                    found(field_name(key), if is_doubtful { format!("{value}{DOUBTFUL}").into() } else { value })?;
                 }
                 continue;
             }
@@ -92,6 +103,23 @@ impl<'l> LogfmtScanner<'l> {
             }
         }
         8 * chunks.len() + rest.iter().position(|byte| matches!(byte, 0..=b' ' | b'=' | b'"')).unwrap_or(rest.len())
+    }
+
+    /// Returns true if the value that was just read needs [`DOUBTFUL`].
+    fn is_doubtful(&self, value: &str) -> bool {
+        let has_punctuation = || {
+            value.ends_with(['.', ':', '!', '?'])
+                || value
+                    .bytes()
+                    .any(|byte| matches!(byte, b',' | b';' | b'=' | b'\'' | b'[' | b'<' | b')' | b']' | b'}' | b'>'))
+        };
+        let precedes_word = || {
+            let spaces = self.line.as_bytes()[self.at..].iter().position(|byte| *byte > b' ');
+            spaces
+                .map(|spaces| Self { at: self.at + spaces, ..*self })
+                .is_some_and(|next| next.line.as_bytes().get(next.at + next.word_len()) != Some(&b'='))
+        };
+        !self.line[..self.at].ends_with('"') && (has_punctuation() || precedes_word())
     }
 
     fn peek(&self) -> Option<u8> {
@@ -153,11 +181,11 @@ impl<'l> LogfmtScanner<'l> {
 }
 
 /// Returns the index of the quote that closes the string at the start of `text`.
-fn closing_quote(text: &str) -> Option<usize> {
-    let mut at = 1;
+pub(crate) fn closing_quote(text: &str) -> Option<usize> {
+    let (quote, mut at) = (*text.as_bytes().first()?, 1);
     loop {
-        at += memchr2(b'"', b'\\', text.as_bytes().get(at..)?)?;
-        if text.as_bytes()[at] == b'"' {
+        at += memchr2(quote, b'\\', text.as_bytes().get(at..)?)?;
+        if text.as_bytes()[at] == quote {
             return Some(at);
         }
         at += 2;

@@ -26,13 +26,16 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 pub use columnar::{ColumnarPlan, LabelColumns};
+pub(crate) use extract::is_json;
 pub use extract::line_keys;
 pub(super) use fields::is_plain_name;
 pub use fields::{
-    ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels, is_key_of, is_numbered, matches_any_name,
-    visible_name,
+    ERROR, ERROR_DETAILS, LabelOrigin, PipelineErrorKind, RecordLabels, is_key_of, matches_any_name, visible_name,
 };
+pub(crate) use format::decolorized;
 pub(super) use json::paths as json_paths;
+pub(crate) use json::unescaped;
+pub(crate) use logfmt::closing_quote;
 pub use required::{ChunkFilters, RequiredContent};
 pub use unwrap::CompiledUnwrap;
 
@@ -181,7 +184,8 @@ pub struct LogPipeline {
     stored_filters: Vec<CompiledLabelFilter>,
     names: Vec<String>,
     steps: Vec<CompiledStage>,
-    /// The labels that the query names. Parsers extract them even from a line with more keys than a record may have labels.
+    /// The labels that the query names. Parsers extract them even from a line with more keys than a record may have labels, and they find
+    /// the fields that 0.2.0 has numbered.
     named: Vec<String>,
     spelling: Spelling,
     dialect: Dialect,
@@ -219,7 +223,7 @@ impl LogPipeline {
         let mut names = Vec::new();
         stored_filters.iter().for_each(|condition| condition.add_names(&mut names));
         let spelling = PipelineStage::spelling_of(stages);
-        let search = CompiledSearch::new(stages, spelling, KeyParser(dialect))?.map(Arc::new);
+        let search = CompiledSearch::new(stages, spelling, KeyParser::for_search(dialect))?.map(Arc::new);
         let (leading_line_filters, named) = (LineFilters::new(&leading)?, Vec::new());
         let pipeline = Self { leading_line_filters, search, stored_filters, names, steps, named, spelling, dialect };
         if dialect == Dialect::V1 {
@@ -227,7 +231,10 @@ impl LogPipeline {
         }
         let (filtered, formatted) =
             (pipeline.filtered_names().0, Vec::from_iter(stages.iter().flat_map(formatted_names)));
-        Ok(pipeline.naming(&filtered).naming(&formatted))
+        let chosen = Vec::from_iter(
+            pipeline.steps.iter().flat_map(CompiledStage::chosen_names).filter(|it| !it.is_ascii()).cloned(),
+        );
+        Ok(pipeline.naming(&filtered).naming(&formatted).naming(&chosen))
     }
 
     /// Compiles the stages of a metric query.
@@ -236,8 +243,12 @@ impl LogPipeline {
         unwrap: Option<&CompiledUnwrap>,
         grouping: Option<&LabelGrouping>,
     ) -> Result<Self, QueryError> {
-        let by = if let Some(LabelGrouping::By(names)) = grouping { names.as_slice() } else { &[] };
-        Ok(Self::new(stages)?.naming(by).naming(&unwrap.map(CompiledUnwrap::names).unwrap_or_default()))
+        let grouped = match grouping {
+            Some(LabelGrouping::By(names)) => names.clone(),
+            Some(LabelGrouping::Without(names)) => names.iter().filter(|name| !name.is_ascii()).cloned().collect(),
+            None => Vec::new(),
+        };
+        Ok(Self::new(stages)?.naming(&grouped).naming(&unwrap.map(CompiledUnwrap::names).unwrap_or_default()))
     }
 
     /// Declares labels that the query reads after the last stage.
@@ -283,6 +294,7 @@ impl LogPipeline {
     /// Runs the pipeline on a record that has passed [`ColumnarPlan::apply_leading_filters`]. Returns `None` if a stage drops it.
     pub fn run<'a>(&'a self, record: &PipelineInput<'a>) -> Option<ProcessedRecord<'a>> {
         let mut processed = ProcessedRecord::new(record, self.spelling);
+        processed.fields.restore_names(&self.named);
         self.process(record.timestamp, &mut processed).then_some(processed)
     }
 
@@ -367,11 +379,17 @@ impl CompiledStage {
             PipelineStage::Drop(choices) => Self::Keep(KeepOrDropStage::new(choices, false)?),
             PipelineStage::Keep(choices) => Self::Keep(KeepOrDropStage::new(choices, true)?),
             PipelineStage::Decolorize => Self::Decolorize,
-            PipelineStage::Extract => Self::Extract(KeyParser(dialect)),
+            PipelineStage::Extract => Self::Extract(KeyParser::new(dialect)),
             PipelineStage::Search(_) | PipelineStage::Unicode => {
                 unreachable!("these stages apply to the whole pipeline")
             }
         })
+    }
+
+    /// Returns the labels that `keep` or `drop` names.
+    fn chosen_names(&self) -> impl Iterator<Item = &String> {
+        let stage = if let Self::Keep(stage) = self { Some(stage) } else { None };
+        stage.into_iter().flat_map(KeepOrDropStage::names)
     }
 
     fn regexes_of_templates(&self) -> usize {

@@ -4,6 +4,7 @@
 //! on columns, and else by running the pipeline on each record.
 
 use millpond_base::label::Labels;
+use millpond_base::label::split_number;
 use millpond_block::minutes::MINUTE;
 use millpond_block::rows::{ColumnProjection, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
@@ -270,6 +271,9 @@ impl WindowCounter {
         let names = chunk.with_location(chunk.records.field_names())?;
         let read: Vec<&str> = names.iter().map(|name| &**name).filter(|name| self.reads_field(name)).take(2).collect();
         let [read] = read[..] else { return Ok(false) };
+        if split_number(read).is_some() {
+            return Ok(false);
+        }
         let (mut counts, mut has_error) = (Vec::new(), false);
         let mut add = |run: usize, field: Option<(&str, &str)>, rows: u32| match is_visible(run)
             .then(|| self.outcome(&streams[runs[run].0 as usize], field))

@@ -25,8 +25,13 @@ pub enum SearchExpr {
     Pair(String),
     /// The line passes the test.
     Line(ValueTest),
-    /// The record has a passing value under the name, within a list: an array of a JSON line or of a field, or the pairs of another line.
+    /// A field is an array of objects, and one has a passing value under the rest of the name.
     Member {
+        name: String,
+        test: ValueTest,
+    },
+    /// Any of the [values](super::pairs) of the name in the line passes.
+    Listed {
         name: String,
         test: ValueTest,
     },
@@ -36,8 +41,9 @@ pub enum SearchExpr {
     ///
     /// The value is the first that is not empty of: the stream label, the last field with that name in either spelling, and the first such key
     /// that `| extract()` finds in the line. For a name beyond ASCII, a field that 0.2.0 has numbered comes last, and then a label or field
-    /// under its ASCII name. Without a value, the term matches only if `otherwise` does. For [`ValueTest::Any`], that also decides if a field or key
-    /// fails and has an open single quote.
+    /// under its ASCII name. Without a value, the term matches only if `otherwise` does. That also decides if an unquoted key of a text line
+    /// fails and has punctuation or a plain word after it, unless the name is `message`; a size is then compared only so. For [`ValueTest::Any`], so it does if a field or key
+    /// fails and has an open single quote or bracket.
     ///
     /// If `name` is `x_extracted` and the stream has the label `x`, the field and the key `x` come before those of `name`.
     Value {
@@ -58,6 +64,7 @@ impl SearchExpr {
             | Self::Pair(_)
             | Self::Line(_)
             | Self::Member { .. }
+            | Self::Listed { .. }
             | Self::Pattern(_)
             | Self::Value { .. } => test(self),
         }
@@ -70,7 +77,7 @@ pub enum ValueTest {
     /// The value consists of these parts, in any case, with any text between them. With one part, it is that part. The first and the last
     /// part may be empty.
     Fits(Vec<String>),
-    /// The value passes, or an element of the JSON array that it is, or its text without the punctuation of a list of pairs around it.
+    /// The value passes, or an element of the array that it is, or its text without the punctuation around it.
     Any(Box<Self>),
     /// The value passes both.
     Both(Box<[Self; 2]>),

@@ -2,12 +2,11 @@
 
 use std::ops::Range;
 
-use millpond_base::label::field_name;
 use millpond_base::level::LogSeverity;
 use millpond_base::words::script;
-use serde_json::Value;
 
 use super::fold_case;
+use super::pairs::{any_element, own_part};
 
 /// A shorter run of letters and digits is not taken for a random ID.
 const RANDOM_BYTES_MIN: usize = 16;
@@ -15,11 +14,6 @@ const RANDOM_BYTES_MIN: usize = 16;
 const RANDOM_CHANGES_MIN: usize = 4;
 /// People search for this many characters from the start or the end of an ID, or for more.
 const ID_EDGE_BYTES_MIN: usize = 4;
-/// What parts the pairs of a list, and what ends it.
-const SEPARATORS: [char; 3] = [',', ';', '，'];
-const CLOSING_BRACKETS: [char; 3] = [')', ']', '}'];
-/// Otherwise each pair of a line without spaces could cost the whole line.
-const LISTED_BYTES_MAX: usize = 4 << 10;
 const UUID_BYTES: usize = 36;
 const UUID_HYPHENS: [usize; 4] = [8, 13, 18, 23];
 
@@ -49,79 +43,17 @@ pub(crate) fn fits(value: &str, parts: &[String]) -> bool {
     }
 }
 
-fn is_in_name(character: char) -> bool {
-    character.is_alphanumeric() || "_.-".contains(character)
-}
-
 /// See [`ValueTest::Any`](super::ast::ValueTest::Any).
-pub(crate) fn any_passes(value: &str, passes: &dyn Fn(&str) -> bool) -> bool {
-    let is_last_or_pair = |rest: &str| {
-        let after = rest.trim_start_matches(is_in_name);
-        rest.is_empty() || after.len() < rest.len() && after.starts_with('=')
-    };
-    let own = || {
-        let own = value.split_once(SEPARATORS).filter(|(_, rest)| is_last_or_pair(rest)).map_or(value, |(own, _)| own);
-        let own = own.trim_end_matches(CLOSING_BRACKETS);
-        // The audit log of Linux has a list of pairs within single quotes.
-        unbracketed(own.strip_suffix('\'').map_or(own, |rest| rest.strip_prefix('\'').unwrap_or(rest)))
-    };
-    passes(value)
-        || value.starts_with('[') && has_member(value, "", passes)
-        || Some(own()).is_some_and(|own| (1..value.len()).contains(&own.len()) && passes(own))
-}
-
-/// Returns true for the first word of a value in single quotes, which is all that logfmt reads of it.
-pub(crate) fn is_cut_at_space(value: &str) -> bool {
-    value.strip_prefix('\'').is_some_and(|rest| !rest.contains('\''))
-}
-
-/// Returns the values of the pairs with this name that logfmt cannot read: those right after a separator or a bracket, or in quotes.
-pub(crate) fn listed_values<'l>(line: &'l str, name: &str) -> impl Iterator<Item = &'l str> {
-    line.match_indices('=').filter_map(move |(at, _)| {
-        let (before, rest) = (line[..at].trim_end_matches(is_in_name), &line[at + 1..]);
-        let is_listed = before.ends_with(SEPARATORS) || before.ends_with(['(', '[', '{', '\'']);
-        ((is_listed || rest.starts_with(['\'', '"'])) && field_name(&line[before.len()..at]) == name).then_some(())?;
-        let value = if let Some(inside) = rest.strip_prefix(['\'', '"']) {
-            inside.split_once(&rest[..1])?.0
-        } else {
-            let ends = |(at, next): &(usize, char)| {
-                next.is_whitespace()
-                    || CLOSING_BRACKETS.contains(next)
-                    || SEPARATORS.contains(next) && !is_in_number(rest, *at)
-            };
-            &rest[..rest.char_indices().take(LISTED_BYTES_MAX).find(ends).map_or(rest.len(), |(at, _)| at)]
-        };
-        Some(unbracketed(value)).filter(|value| (1..=LISTED_BYTES_MAX).contains(&value.len()))
-    })
-}
-
-/// Mail servers write `to=<ann@a.example>`.
-fn unbracketed(value: &str) -> &str {
-    value.strip_prefix('<').and_then(|rest| rest.strip_suffix('>')).unwrap_or(value)
+pub(crate) fn any_passes(value: &str, passes: &dyn Fn(&[&str]) -> bool) -> bool {
+    passes(&[value])
+        || any_element(value, "", &mut |readings| passes(readings))
+        || own_part(value).is_some_and(|own| passes(&[own]))
 }
 
 /// Returns true if a comma between a digit and up to three more is at `at`, as in `1,250`.
-fn is_in_number(text: &str, at: usize) -> bool {
+pub(super) fn is_in_number(text: &str, at: usize) -> bool {
     let digits = || text[at + 1..].bytes().take(4).take_while(u8::is_ascii_digit).count();
     matches!(text.as_bytes().get(at.wrapping_sub(1)..=at), Some([b'0'..=b'9', b','])) && (1..=3).contains(&digits())
-}
-
-/// Returns true if a JSON text has a passing value at the path `name`, whose keys are joined by `_`. Arrays are not part of a path.
-pub(crate) fn has_member(json: &str, name: &str, passes: &dyn Fn(&str) -> bool) -> bool {
-    fn has(value: &Value, path: &str, passes: &dyn Fn(&str) -> bool) -> bool {
-        match value {
-            Value::Array(elements) => elements.iter().any(|element| has(element, path, passes)),
-            Value::Object(members) => members.iter().any(|(key, member)| {
-                let rest = path.strip_prefix(&*field_name(key)).filter(|_| !key.is_empty());
-                let rest = rest.and_then(|rest| if rest.is_empty() { Some(rest) } else { rest.strip_prefix('_') });
-                rest.is_some_and(|rest| has(member, rest, passes))
-            }),
-            Value::String(text) => path.is_empty() && !text.is_empty() && passes(text),
-            Value::Number(_) | Value::Bool(_) => path.is_empty() && passes(&value.to_string()),
-            Value::Null => false,
-        }
-    }
-    json.contains('[') && serde_json::from_str(json).is_ok_and(|value| has(&value, name, passes))
 }
 
 /// Returns true if the folded `text` has `word`, which consists of ASCII letters and digits, outside a random ID or at its edge.

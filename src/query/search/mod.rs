@@ -9,6 +9,7 @@ mod commands;
 pub(crate) mod matching;
 mod measure;
 pub mod page;
+pub mod pairs;
 mod parser;
 pub mod rewrite;
 pub mod stats;
@@ -17,6 +18,7 @@ mod tests;
 
 pub use ast::SearchExpr;
 pub use millpond_block::value_keys::fold_case;
+pub(crate) use parser::MESSAGE;
 pub use parser::{parse, parse_as, parse_in, required_terms};
 
 use millpond_base::deletion::Dialect;
@@ -115,7 +117,7 @@ fn add_highlights(expr: &SearchExpr, texts: &mut Vec<String>) {
         SearchExpr::All(items) | SearchExpr::Any(items) => items.iter().for_each(|item| add_highlights(item, texts)),
         SearchExpr::Text(parts) => texts.extend(parts.iter().map(|part| part.to_lowercase())),
         SearchExpr::ShortWord(text) | SearchExpr::Pair(text) => texts.push(text.trim_end_matches('*').to_lowercase()),
-        SearchExpr::Value { name, test: ValueTest::Any(test), .. } if name == parser::MESSAGE => {
+        SearchExpr::Value { name, test: ValueTest::Any(test), .. } if name == MESSAGE => {
             if let ValueTest::Fits(parts) = &**test {
                 texts.extend(parts.iter().map(|part| part.to_lowercase()));
             }
@@ -126,6 +128,10 @@ fn add_highlights(expr: &SearchExpr, texts: &mut Vec<String>) {
                 items.iter().skip(1).for_each(|item| add_highlights(item, texts));
             }
         }
-        SearchExpr::Not(_) | SearchExpr::Pattern(_) | SearchExpr::Line(_) | SearchExpr::Member { .. } => {}
+        SearchExpr::Not(_)
+        | SearchExpr::Pattern(_)
+        | SearchExpr::Line(_)
+        | SearchExpr::Member { .. }
+        | SearchExpr::Listed { .. } => {}
     }
 }

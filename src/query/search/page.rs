@@ -9,15 +9,15 @@ use std::fmt;
 use std::str::FromStr;
 
 use millpond_base::id::ShardId;
-use millpond_base::label::{SERVICE_LABEL, Spelling, label_name};
+use millpond_base::label::{SERVICE_LABEL, Spelling, numbered_field, split_number};
 use millpond_base::level::LEVEL_FIELD;
 use millpond_base::time::to_rfc3339;
 use serde::Serialize;
 
-use super::matching::listed_values;
+use super::pairs::{any_value, is_cut_at_space, own_part};
 use crate::error::QueryError;
 use crate::merge::ResultRecord;
-use crate::pipeline::{is_key_of, is_numbered, line_keys, visible_name};
+use crate::pipeline::{is_json, is_key_of, line_keys, visible_name};
 use crate::plan::{LogQuery, SortDirection};
 use crate::writer::{ResponseLabels, fields_of, text, write};
 
@@ -146,9 +146,14 @@ impl RecordFormat {
             RecordJson { id, timestamp, time, tenant: &record.tenant, line: &record.line, labels, fields, keys }
         };
         let stored = |name: &str| labels.get(name).or_else(|| fields.get(name)).copied();
+        let metadata = record.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let numbered = |name: &str| numbered_field(metadata.clone(), name).map(|(_, value)| value);
         match self {
             Self::Json => {
                 let mut keys = keys_of(record, &[]);
+                for (name, _) in metadata.clone().filter_map(|(name, _)| split_number(name)) {
+                    keys.extend(numbered(&name).map(|value| (name, value.into())));
+                }
                 keys.retain(|name, _| stored(name).is_none());
                 write(&json(None, Some(keys)), into);
                 return ",";
@@ -173,18 +178,16 @@ impl RecordFormat {
                         .chain(&record.parsed)
                         .find(|(key, _)| !key.is_ascii() && is_key_of(key, name))
                 };
-                let listed = |name: &str| listed_values(&record.line, name).next().map(Cow::from);
-                let by_number = |name: &str| {
-                    let has_namesake = || record.metadata.iter().any(|(key, _)| is_key_of(key, &label_name(name)));
-                    record.metadata.iter().find(|(key, _)| is_numbered(key, name)).filter(|_| has_namesake())
-                };
                 let field = |name: &str| {
                     stored(name)
-                        .or_else(|| by_ascii_name(name).or_else(|| by_number(name)).map(|(_, value)| value.as_str()))
+                        .or_else(|| by_ascii_name(name).map(|(_, value)| value.as_str()))
+                        .or_else(|| numbered(name))
                 };
-                cells.extend(columns.iter().map(|name| {
-                    field(name).map(Cow::from).or_else(|| key(name)).or_else(|| listed(name)).unwrap_or_default()
-                }));
+                cells.extend(
+                    columns
+                        .iter()
+                        .map(|name| field(name).map_or_else(|| in_line(&record.line, name, key(name)), Cow::from)),
+                );
                 if columns.is_empty() {
                     cells.extend([text(&labels).into(), text(&fields).into()]);
                 }
@@ -203,6 +206,19 @@ fn keys_of<'r>(record: &'r ResultRecord, names: &[String]) -> BTreeMap<Cow<'r, s
     let keys = keys.filter(|(name, value)| !value.is_empty() && record.labels.get(name) != Some(value));
     keys.map(|(name, value)| (visible_name(&record.labels, &name, Spelling::Unicode).into_owned().into(), value))
         .collect()
+}
+
+/// Returns the value of a key, or all values that a search finds for the name if logfmt has missed or misread it.
+fn in_line<'l>(line: &str, name: &str, key: Option<Cow<'l, str>>) -> Cow<'l, str> {
+    let is_misread = |value: &str| !is_json(line.as_bytes()) && (is_cut_at_space(value) || own_part(value).is_some());
+    let mut values = Vec::new();
+    if key.as_deref().is_none_or(is_misread) {
+        any_value(line, name, &mut |readings| {
+            values.push(readings[0].to_owned());
+            false
+        });
+    }
+    key.filter(|_| values.is_empty()).unwrap_or_else(|| values.join(", ").into())
 }
 
 pub(super) fn csv_row<'a>(cells: impl Iterator<Item = Cow<'a, str>>) -> String {

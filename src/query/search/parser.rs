@@ -45,7 +45,7 @@ const OPERATORS: [(&str, Operator); 12] = [
 const NOT_VALUES: [&str; 5] = ["//", "\\", ":", "=", ">"];
 
 /// The name of the line, in a record that has no value of this name.
-pub(super) const MESSAGE: &str = "message";
+pub(crate) const MESSAGE: &str = "message";
 /// The longest word that occurs by chance in an ID of letters and digits, and in a hexadecimal one. Git's short hashes have seven digits.
 const SHORT_WORD_BYTES_MAX: (usize, usize) = (3, 6);
 
@@ -325,7 +325,7 @@ impl<'a> SearchParser<'a> {
         self.at = value_start;
         if symbol == ":" {
             if let Some(test) = self.regex()? {
-                return Ok(Some(self.by_alias(name, test)));
+                return Ok(Some(by_alias(name, |name| self.exact_term(name, test.clone()))));
             } else if let Some(test) = self.address() {
                 return Ok(Some(self.in_any_place(name, test, Vec::new())));
             }
@@ -342,7 +342,7 @@ impl<'a> SearchParser<'a> {
                 .filter(|_| {
                     self.is_corrected && LogSeverity::ALL.iter().any(|level| level.name().eq_ignore_ascii_case(&value))
                 })
-                .unwrap_or_else(|| self.value_term(name, ValueTest::OneOf(vec![value]), None)),
+                .unwrap_or_else(|| self.exact_term(name, ValueTest::OneOf(vec![value]))),
             Operator::Compare(op) => match self.comparison(name, op, &value) {
                 Some(term) => term,
                 // `List<String>` and `to:<ann@a.example>` are text.
@@ -418,11 +418,11 @@ impl<'a> SearchParser<'a> {
         SearchExpr::Value { name: field_name(name).into_owned(), test, otherwise }
     }
 
-    /// Builds a term for a name that may stand for others.
-    fn by_alias(&self, name: &str, test: ValueTest) -> SearchExpr {
-        let alias = [("service", SERVICE_LABEL), ("level", LEVEL_FIELD)].into_iter().find(|(own, _)| *own == name);
-        let names = alias.map(|(_, stored)| stored).into_iter().chain([name]);
-        joined(names.map(|name| self.value_term(name, test.clone(), None)).collect(), SearchExpr::Any)
+    /// Builds a term that takes a value with its punctuation.
+    fn exact_term(&self, name: &str, test: ValueTest) -> SearchExpr {
+        let listed = SearchExpr::Listed { name: field_name(name).into_owned(), test: test.clone() };
+        let is_of_record = [SERVICE_LABEL, LEVEL_FIELD, "service", "level", MESSAGE].contains(&name);
+        self.value_term(name, test, (self.is_corrected && !is_of_record).then_some(listed))
     }
 
     fn has_value(&self, name: &str) -> SearchExpr {
@@ -440,7 +440,7 @@ impl<'a> SearchParser<'a> {
         let is_prefix = self.is_corrected && matches!(&parts[..], [start, end] if !start.is_empty() && end.is_empty());
         let written = written.filter(|_| parts.len() == 1 || is_prefix);
         if name == "service" {
-            return self.by_alias(name, ValueTest::Fits(parts));
+            return by_alias(name, |name| self.value_term(name, ValueTest::Fits(parts.clone()), None));
         }
         if !self.is_corrected {
             return self.value_term(name, ValueTest::Fits(parts), written.map(|text| text_term([text])));
@@ -448,9 +448,16 @@ impl<'a> SearchParser<'a> {
         if name == "level" && parts.len() > 1 {
             return SearchExpr::Any(vec![levels_that_fit(&parts), self.value_term(name, ValueTest::Fits(parts), None)]);
         }
-        let spellings =
-            ["=", ": "].into_iter().filter(|_| parts.len() == 1).map(|sign| format!("{name}{sign}{}", parts[0]));
-        let pairs = written.map(str::to_owned).into_iter().chain(spellings).map(SearchExpr::Pair).collect();
+        // Other fields may have the pair. In the line, its values are read more exactly.
+        let spelled = (parts.len() == 1).then(|| {
+            let pairs = ["=", ": "].map(|sign| SearchExpr::Pair(format!("{name}{sign}{}", parts[0])));
+            let any = SearchExpr::Listed {
+                name: field_name(name).into_owned(),
+                test: ValueTest::Fits(vec![String::new(); 2]),
+            };
+            SearchExpr::All(vec![SearchExpr::Any(pairs.into()), not(any)])
+        });
+        let pairs = written.map(|text| SearchExpr::Pair(text.to_owned())).into_iter().chain(spelled).collect();
         self.in_any_place(name, ValueTest::Fits(parts), pairs)
     }
 
@@ -459,8 +466,10 @@ impl<'a> SearchParser<'a> {
         if !self.is_corrected {
             return self.value_term(name, test, None);
         }
-        let member = SearchExpr::Member { name: field_name(name).into_owned(), test: test.clone() };
-        let places = joined([member].into_iter().chain(texts).collect(), SearchExpr::Any);
+        let own = field_name(name).into_owned();
+        let member = own.contains('_').then(|| SearchExpr::Member { name: own.clone(), test: test.clone() });
+        let listed = SearchExpr::Listed { name: own, test: test.clone() };
+        let places = joined(member.into_iter().chain([listed]).chain(texts).collect(), SearchExpr::Any);
         // Each of those places has the name's last word, so that one quick search rules out most records.
         let word = name.rsplit(|next: char| next.is_ascii_punctuation()).find(|word| !word.is_empty());
         self.value_term(name, ValueTest::Any(Box::new(test)), Some(SearchExpr::All(vec![text_term(word), places])))
@@ -469,6 +478,12 @@ impl<'a> SearchParser<'a> {
     fn comparison(&self, name: &str, op: CompareOp, value: &str) -> Option<SearchExpr> {
         compare(op, value).map(|test| self.in_any_place(name, test, Vec::new())).or_else(|| levels(name, op, value))
     }
+}
+
+/// Builds a term for a name that may stand for another.
+fn by_alias(name: &str, term: impl Fn(&str) -> SearchExpr) -> SearchExpr {
+    let alias = [("service", SERVICE_LABEL), ("level", LEVEL_FIELD)].into_iter().find(|(own, _)| *own == name);
+    joined(alias.map(|(_, stored)| stored).into_iter().chain([name]).map(term).collect(), SearchExpr::Any)
 }
 
 fn compare(op: CompareOp, value: &str) -> Option<ValueTest> {

@@ -17,7 +17,7 @@ const TIME_WORDS_MAX: usize = 5;
 /// A list repeats its name for each value, so a longer one is taken for text.
 const NAME_BYTES_MAX: usize = 256;
 /// No operator is a prefix of a later one.
-const OPERATORS: [&str; 13] = [":>=", ":<=", ":>", ":<", ":=", ":", ">=", "<=", ">", "<", "!=", "==", "="];
+const OPERATORS: [&str; 15] = [":>=", ":<=", ":>", ":<", ":=", ":!=", ":", ">=", "<=", "<>", ">", "<", "!=", "==", "="];
 /// What a search was probably meant to be.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rewrite {
@@ -57,7 +57,8 @@ fn rewritten(text: &str, is_doubtful: bool) -> Option<Rewrite> {
     let binds_and = text.contains(" AND ") && first_word(text.trim_start().trim_start_matches("NOT "), 0).contains(':');
     let rest = text.strip_prefix("search ").filter(|rest| is_splunk || rest.contains(" OR ")).unwrap_or(text);
     let changes = text.len() - rest.len();
-    let mut rewriter = Rewriter { rest, is_splunk, is_doubtful, binds_and, changes, ..Rewriter::default() };
+    let binds_or = text.contains([':', '=']) && ![" and ", " AND ", "&&"].iter().any(|and| text.contains(and));
+    let mut rewriter = Rewriter { rest, is_splunk, is_doubtful, binds_and, binds_or, changes, ..Rewriter::default() };
     let mut terms = vec![rewriter.sequence(None)];
     while let Some(command) = rewriter.command() {
         terms.push(rewriter.after_command(command));
@@ -124,6 +125,8 @@ struct Rewriter<'a> {
     is_in_where: bool,
     /// Whether `AND` binds tighter than `OR`, as in Kibana and in Splunk's `where`.
     binds_and: bool,
+    /// Whether `or` binds like our `OR`, so that the service in `service:a b or c` holds for both words.
+    binds_or: bool,
     /// What was left to read after the last keyword, and whether a term has had a name.
     after_keyword: usize,
     has_name: bool,
@@ -230,7 +233,7 @@ impl<'a> Rewriter<'a> {
             let mut any = vec![self.term(name)];
             let is_alternative = loop {
                 match self.keyword(&["OR", "or", "||"]) {
-                    Some(0) if !self.binds_and => any.push(self.term(name)),
+                    Some(at) if !self.binds_and && (at == 0 || self.binds_or) => any.push(self.term(name)),
                     other => break other.is_some(),
                 }
             };
@@ -429,9 +432,14 @@ impl<'a> Rewriter<'a> {
         let is_empty = after.starts_with('=') && value.starts_with(char::is_whitespace);
         (!is_text && !is_empty).then_some(())?;
         let is_spaced = after.starts_with(char::is_whitespace) || value.starts_with(char::is_whitespace);
-        self.changes += usize::from(is_spaced || operator == "==" || name.ends_with(".keyword"));
+        let ours = match operator {
+            "==" => "=",
+            ":!=" | "<>" => "!=",
+            _ => operator,
+        };
+        self.changes += usize::from(is_spaced || operator != ours || name.ends_with(".keyword"));
         (self.rest, self.has_name) = (value.trim_start(), true);
-        Some(self.value(name.strip_suffix(".keyword").unwrap_or(name), if operator == "==" { "=" } else { operator }))
+        Some(self.value(name.strip_suffix(".keyword").unwrap_or(name), ours))
     }
 
     /// Reads `IN (a, b)` or `NOT IN (a, b)` after a name.
@@ -586,6 +594,8 @@ mod tests {
             ("NOT (a:1 OR b:2) !c +d", "-(a:1 OR b:2) -c d"),
             ("a:1 and b:2 or c:3 && not d:4", "(a:1 b:2) OR (c:3 -d:4)"),
             ("status:(502 or 504)", "(status:502 OR status:504)"),
+            ("service:a b or c", "service:a b OR c"),
+            ("a<>1 b:!=2", "a!=1 b!=2"),
             ("status:(502)", "status:502"),
             (r#"s!=(1 OR 2) NOT notes > 3 a IN ("x,y")"#, r#"-(s:1 OR s:2) -notes:>3 a:"x,y""#),
             ("connection was refused NOT timeout", "connection was refused -timeout"),

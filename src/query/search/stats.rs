@@ -1,11 +1,13 @@
 //! A table of statistics about a search, computed by a sequence of metric queries.
 //!
-//! The first one ranks the groups over the whole time range. Each further one computes a measure for the chosen groups.
+//! The first one ranks the groups over the whole time range. Each further one computes a measure for the chosen groups. The last ones count
+//! the records that have a name only where `| extract()` does not read it.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use millpond_base::label::Labels;
+use millpond_base::label::{Labels, SERVICE_LABEL};
+use millpond_base::level::LEVEL_FIELD;
 use millpond_base::limits::{PAGE_BYTES_MAX, STATS_GROUPS, STATS_MEASURES_MAX, STEPS_MAX};
 use millpond_base::time::to_rfc3339;
 use serde::{Deserialize, Serialize};
@@ -13,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use super::measure::{Measure, aggregate, filter, unaliased};
 use super::page::csv_row;
 use super::parser::MESSAGE;
-use super::{required_terms, texts};
 use crate::ast::{AggregateOp, LabelAssignmentValue, LabelFormat, LabelMatchOp, LogExpr, PipelineStage};
 use crate::error::QueryError;
 use crate::evaluate::Series;
@@ -87,6 +88,8 @@ pub struct StatsPlan {
     limit: usize,
     /// The positions of the measures to query, the next one last.
     pending: Vec<usize>,
+    /// The names that records may have in their text, each with the query for those records.
+    checks: Vec<(String, LogExpr)>,
     /// The rank of each chosen group, after the first query.
     ranks: Option<BTreeMap<Labels, usize>>,
     /// By interval and rank.
@@ -105,6 +108,14 @@ fn intervals(start: i64, end: i64, step: i64) -> Result<EvalPoints, QueryError> 
     };
     let expected = format!("a positive duration that divides the time range into at most {STEPS_MAX} intervals");
     covering().ok_or_else(|| QueryError::parameter("step", format!("{}s", step as f64 / 1e9), &expected))
+}
+
+/// Narrows a query to the records in which a search finds the name, but the query's parser does not.
+fn unextracted_records(logs: &LogExpr, name: &str) -> LogExpr {
+    let mut logs = logs.clone();
+    logs.stages.insert(0, PipelineStage::Search(format!("{name}:*")));
+    logs.stages.push(PipelineStage::Labels(filter(name, LabelMatchOp::Equal, String::new())));
+    logs
 }
 
 impl StatsPlan {
@@ -130,11 +141,16 @@ impl StatsPlan {
         let unknown = || QueryError::parameter("sort", sort, &format!("one of the measures: {}", titles.join(", ")));
         let (by, sort) = (parse_names("by", by)?, titles.iter().position(|title| title == sort).ok_or_else(unknown)?);
         let by: Vec<_> = by.iter().map(|name| unaliased(name)).collect();
+        let mut checks = Vec::new();
         if !logs.stages.iter().any(|stage| {
             matches!(stage, PipelineStage::Json(_) | PipelineStage::Logfmt { .. } | PipelineStage::Extract)
         }) && (!by.is_empty() || measures != [Measure::Count])
         {
             logs.stages.push(PipelineStage::Extract);
+            let names =
+                BTreeSet::from_iter(by.iter().map(String::as_str).chain(measures.iter().filter_map(Measure::name)));
+            let names = names.into_iter().filter(|name| ![SERVICE_LABEL, LEVEL_FIELD, MESSAGE].contains(name));
+            checks.extend(names.map(|name| (name.to_owned(), unextracted_records(&logs, name))));
         }
         if by.iter().any(|name| name == MESSAGE) {
             let source = LabelAssignmentValue::Template("{{ or .message __line__ }}".to_owned());
@@ -147,6 +163,7 @@ impl StatsPlan {
             ascending,
             limit: parse_limit("limit", limit, STATS_GROUPS)? as usize,
             pending: (0..measures.len()).collect(),
+            checks,
             measures,
             ranks: None,
             rows: BTreeMap::new(),
@@ -166,9 +183,13 @@ impl StatsPlan {
 
     /// Returns the next query, whose outcome [`StatsPlan::add`] needs. It must run without a limit of series.
     pub fn query(&self) -> Option<Query> {
+        let Some(measure) = self.pending.last() else {
+            let expr = Measure::Count.expr(self.checks[self.next_check()?].1.clone(), &[], self.whole.step);
+            return Some(Query::Metric(MetricQuery { expr, points: self.whole, instant: true }));
+        };
         let intervals = self.intervals.filter(|_| self.ranks.is_some());
         let points = intervals.unwrap_or(self.whole);
-        let mut expr = self.measures[*self.pending.last()?].expr(self.logs.clone(), &self.table.by, points.step);
+        let mut expr = self.measures[*measure].expr(self.logs.clone(), &self.table.by, points.step);
         if self.ranks.is_none() {
             let (select, sort) = if self.ascending {
                 (AggregateOp::Bottomk, AggregateOp::Sort)
@@ -181,7 +202,7 @@ impl StatsPlan {
     }
 
     pub fn add(&mut self, outcome: Result<QueryResult, QueryError>) -> Result<(), QueryError> {
-        let measure = *self.pending.last().expect("a query was returned");
+        let Some(&measure) = self.pending.last() else { return outcome.map(|result| self.add_check(result)) };
         if matches!(outcome, Err(QueryError::Pipeline { .. })) && self.measures[measure].skip_errors() {
             let title = &self.table.measures[measure];
             self.table.warnings.insert(format!(
@@ -224,6 +245,26 @@ impl StatsPlan {
         Ok(())
     }
 
+    /// A name that only groups needs no check if every record has it.
+    fn next_check(&self) -> Option<usize> {
+        self.checks.iter().position(|(name, _)| {
+            let lacks = |at: usize| self.table.truncated || self.rows.values().any(|row| row.group[at].is_empty());
+            self.measures.iter().any(|measure| measure.name() == Some(name))
+                || self.table.by.iter().position(|by| by == name).is_some_and(lacks)
+        })
+    }
+
+    fn add_check(&mut self, result: QueryResult) {
+        let (name, _) = self.checks.remove(self.next_check().expect("a query was returned"));
+        if let ResultData::Vector(_, counts) = result.data
+            && let [(_, count)] = counts[..]
+        {
+            self.table.warnings.insert(format!(
+                "{name} counts as missing in {count} of the records, which have it in an array or within their text; extract it with `| json` or `| regexp`"
+            ));
+        }
+    }
+
     /// Unless these are all groups, the further queries read only the records with their values.
     fn choose_groups(&mut self, ranked: &[Series], has_every_record: bool) {
         self.table.truncated = ranked.len() > self.limit;
@@ -260,17 +301,10 @@ impl StatsPlan {
         if self.bytes > PAGE_BYTES_MAX { Err(QueryError::parameter("limit", self.limit, expected)) } else { Ok(row) }
     }
 
-    /// Returns the names that no row has a value for, that the search tests although a row lacks them, or whose values end with a separator.
+    /// Returns the names that no row has a value for, or whose values end with a separator.
     fn unread_names(&self) -> Vec<&str> {
-        let is_tested = |name: &str| {
-            let wanted = texts(&self.logs).flat_map(|text| required_terms(text).unwrap_or_default());
-            wanted
-                .into_iter()
-                .any(|term| term.strip_prefix(name).is_some_and(|rest| rest.starts_with([':', '=', '<', '>'])))
-        };
-        let by = self.table.by.iter().enumerate().filter(|(at, name)| {
-            let lacking = self.rows.values().filter(|row| row.group[*at].is_empty()).count();
-            lacking > 0 && (lacking == self.rows.len() || is_tested(name))
+        let by = self.table.by.iter().enumerate().filter(|(at, _)| {
+            !self.rows.is_empty() && self.rows.values().all(|row| row.group[*at].is_empty())
                 || self.rows.values().any(|row| row.group[*at].ends_with([',', ';']))
         });
         let count = self.measures.iter().position(|measure| *measure == Measure::Count);

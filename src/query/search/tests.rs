@@ -21,6 +21,7 @@ fn shown(expr: &SearchExpr) -> String {
         SearchExpr::ShortWord(text) | SearchExpr::Pair(text) => format!("[{text}]"),
         SearchExpr::Line(test) => format!("line{}", shown_test(test)),
         SearchExpr::Member { name, .. } => format!("member {name}"),
+        SearchExpr::Listed { name, .. } => format!("listed {name}"),
         SearchExpr::Value { name, test, otherwise } => {
             let otherwise = otherwise.as_ref().map_or(String::new(), |expr| format!("|{}", shown(expr)));
             format!("{name}{}{otherwise}", shown_test(test))
@@ -51,8 +52,12 @@ fn assert_parses(cases: &[(&str, &str)]) {
 fn a_stored_search_keeps_its_meaning_where_a_new_one_is_corrected() {
     for (text, stored, new) in [
         ("503 *503* timeout", "(<503> <503> <timeout>)", "([503] <503> <timeout>)"),
-        ("n>=5", "(n>=Number(5.0) or <n>=5>)", "(n>=Number(5.0)|(<n> member n) or [n>=5])"),
-        ("a.b:1", "a_b~1|<a.b:1>", "a_b~1|(<b> (member a_b or [a.b:1] or [a.b=1] or [a.b: 1]))"),
+        ("n>=5", "(n>=Number(5.0) or <n>=5>)", "(n>=Number(5.0)|(<n> listed n) or [n>=5])"),
+        (
+            "a.b:1",
+            "a_b~1|<a.b:1>",
+            "a_b~1|(<b> (member a_b or listed a_b or [a.b:1] or (([a.b=1] or [a.b: 1]) not listed a_b)))",
+        ),
         ("message:=ok", "message=ok", "message=ok|line=ok"),
         (
             "level:=ERROR level:wa*",
@@ -60,8 +65,8 @@ fn a_stored_search_keeps_its_meaning_where_a_new_one_is_corrected() {
             "(detected_level=error (detected_level=warn or level~wa…))",
         ),
         (r#"~"a""#, r#"<~"a">"#, "line/a/"),
-        (r#"a:~"\<""#, r#"a~~"\<"|<a:~"\<">"#, "a/</"),
-        ("a:ip(10.0.0.0/8)", "a~ip(10.0.0.0/8)|<a:ip(10.0.0.0/8)>", "a in V4(10.0.0.0, 10.255.255.255)|(<a> member a)"),
+        (r#"a:~"\<""#, r#"a~~"\<"|<a:~"\<">"#, "a/</|listed a"),
+        ("a:ip(10.0.0.0/8)", "a~ip(10.0.0.0/8)|<a:ip(10.0.0.0/8)>", "a in V4(10.0.0.0, 10.255.255.255)|(<a> listed a)"),
     ] {
         assert_parses(&[(text, stored)]);
         assert_eq!(shown(&parse(text).unwrap()), new);
@@ -177,8 +182,11 @@ proptest! {
 #[test]
 fn a_stored_search_without_the_unicode_stage_keeps_its_ascii_names() {
     let parsed = |text, spelling| shown(&parse_as(text, spelling).unwrap());
-    assert_eq!(parsed("买家:=甲 金额（元）:=5", Spelling::Ascii), "(__=甲 <金额（元）:=5>)");
-    assert_eq!(parsed("买家:=甲 金额（元）:=5", Spelling::Unicode), "(买家=甲 金额（元）=5)");
+    assert_eq!(parsed("买家:=甲 金额（元）:=5", Spelling::Ascii), "(__=甲|listed __ <金额（元）:=5>)");
+    assert_eq!(
+        parsed("买家:=甲 金额（元）:=5", Spelling::Unicode),
+        "(买家=甲|listed 买家 金额（元）=5|listed 金额（元）)"
+    );
     let needs = |text| needs_unicode(&log_query(text).unwrap());
     assert_eq!(["user:甲 失败", "买家:甲", "@pattern:<#>"].map(needs), [false, true, true]);
     let formats = |template: &str| {

@@ -356,7 +356,7 @@ fn of_search(expr: &SearchExpr, into: &mut Vec<String>) {
         SearchExpr::Text(_) => ("text", &[]),
         SearchExpr::ShortWord(_) => ("short word", &[]),
         SearchExpr::Pair(_) => ("pair", &[]),
-        SearchExpr::Line(_) | SearchExpr::Member { .. } => ("line", &[]),
+        SearchExpr::Line(_) | SearchExpr::Member { .. } | SearchExpr::Listed { .. } => ("line", &[]),
         SearchExpr::Pattern(_) => ("pattern", &[]),
         SearchExpr::Value { test, .. } => match if let ValueTest::Any(test) = test { test } else { test } {
             ValueTest::Fits(parts) if parts.len() > 1 => ("value wildcard", &[]),

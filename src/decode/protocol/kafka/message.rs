@@ -32,7 +32,7 @@ use crate::protocol::{MemoryReservationCallback, ProtocolError};
 
 const KEY_FIELD: &str = "kafka_key";
 const ENCODING_FIELD: &str = "kafka_encoding";
-const HEADER_PREFIX: &str = "header_";
+pub(crate) const HEADER_PREFIX: &str = "header_";
 const NULL: &str = "null";
 const BINARY: &str = "binary";
 const BINARY_NAME: &str = "binary-name";

@@ -13,13 +13,15 @@ use millpond_block::{BlockError, SearchStrings};
 use millpond_storage::bundle::SegmentSet;
 
 use super::ChunkFilters;
-use super::extract::{KeyParser, is_json};
+use super::extract::KeyParser;
 use super::fields::{is_key_of, unextracted};
 use super::layout::LayoutCache;
 use crate::ast::PipelineStage;
 use crate::error::QueryError;
 use crate::overview::word_pattern::WordPattern;
-use crate::search::matching::{has_member, listed_values, plain_runs};
+use crate::search::ast::ValueTest;
+use crate::search::matching::plain_runs;
+use crate::search::pairs::{any_element, any_value};
 use crate::search::{SearchExpr, parse_in};
 use text::{Edges, TextTerm};
 use value::{CompiledTest, ValueTerm, retain_by_field};
@@ -40,7 +42,16 @@ enum Term {
     Pattern(Box<WordPattern>),
     Line(Box<CompiledTest>),
     Member(String, Box<CompiledTest>),
+    Listed(Box<ListedTerm>),
     Value(Box<ValueTerm>),
+}
+
+/// See [`SearchExpr::Listed`].
+struct ListedTerm {
+    name: String,
+    test: CompiledTest,
+    /// A matching line contains each of these.
+    needles: Vec<SearchStrings>,
 }
 
 /// The batch or block that a search is reading.
@@ -62,12 +73,12 @@ impl CompiledSearch {
         let texts =
             stages.iter().filter_map(|stage| if let PipelineStage::Search(text) = stage { Some(text) } else { None });
         let searches: Vec<SearchExpr> =
-            texts.map(|text| parse_in(text, spelling, parser.0)).collect::<Result<_, _>>()?;
+            texts.map(|text| parse_in(text, spelling, parser.dialect)).collect::<Result<_, _>>()?;
         if searches.is_empty() {
             return Ok(None);
         }
         let mut names = Vec::new();
-        let root = Term::new(SearchExpr::All(searches), spelling, parser.0, &mut names)?;
+        let root = Term::new(SearchExpr::All(searches), spelling, parser.dialect, &mut names)?;
         names.sort_unstable();
         names.dedup();
         Ok(Some(Self { root, names, parser }))
@@ -121,6 +132,7 @@ impl Term {
             }
             SearchExpr::Line(test) => Self::Line(Box::new(CompiledTest::new(test)?)),
             SearchExpr::Member { name, test } => Self::Member(name, Box::new(CompiledTest::new(test)?)),
+            SearchExpr::Listed { name, test } => Self::Listed(Box::new(ListedTerm::new(name, test)?)),
             SearchExpr::Pattern(text) => Self::Pattern(Box::new(WordPattern::new(&text, spelling))),
             SearchExpr::Value { name, test, otherwise } => {
                 let otherwise = otherwise.map(|expr| compile(*expr)).transpose()?;
@@ -140,7 +152,7 @@ impl Term {
             Self::Text(text) if text.is_exact() => 1,
             Self::Pattern(_) => 2,
             Self::Text(_) => 3,
-            Self::Line(_) | Self::Member(..) => 4,
+            Self::Line(_) | Self::Member(..) | Self::Listed(_) => 4,
         }
     }
 
@@ -163,6 +175,7 @@ impl Term {
             }
             Self::Line(test) => retain_lines(chunk.records, rows, |line| !line.is_empty() && test.passes(line))?,
             Self::Member(name, test) => retain_by_member(chunk.records, name, test, rows)?,
+            Self::Listed(listed) => listed.retain(chunk.records, rows)?,
             Self::Value(value) => value.retain(chunk, rows)?,
         }
         Ok(())
@@ -184,7 +197,7 @@ impl Term {
             Self::All(terms) => combined(terms, false),
             Self::Any(terms) => combined(terms, true),
             Self::Not(term) => term.verdict(labels).map(|matches| !matches),
-            Self::Text(_) | Self::Pattern(_) | Self::Line(_) | Self::Member(..) => None,
+            Self::Text(_) | Self::Pattern(_) | Self::Line(_) | Self::Member(..) | Self::Listed(_) => None,
             Self::Value(value) => value.verdict(labels),
         }
     }
@@ -195,7 +208,7 @@ impl Term {
             Self::Any(terms) => terms.iter().any(|term| term.may_be_in(chunk)),
             Self::Value(value) => value.may_be_in(chunk),
             Self::Text(text) => text.may_be_in(chunk),
-            Self::Not(_) | Self::Pattern(_) | Self::Line(_) | Self::Member(..) => true,
+            Self::Not(_) | Self::Pattern(_) | Self::Line(_) | Self::Member(..) | Self::Listed(_) => true,
         }
     }
 
@@ -207,9 +220,13 @@ impl Term {
             Self::Value(value) if !value.long_ids.is_empty() => {
                 look_up(&value.long_ids) | look_up(&LongIdKeys::escapes())
             }
-            Self::Not(_) | Self::Text(_) | Self::Pattern(_) | Self::Line(_) | Self::Member(..) | Self::Value(_) => {
-                SegmentSet::MAX
-            }
+            Self::Not(_)
+            | Self::Text(_)
+            | Self::Pattern(_)
+            | Self::Line(_)
+            | Self::Member(..)
+            | Self::Listed(_)
+            | Self::Value(_) => SegmentSet::MAX,
         }
     }
 }
@@ -221,25 +238,36 @@ fn retain_by_member(
     test: &CompiledTest,
     rows: &mut RowSelection,
 ) -> Result<(), BlockError> {
-    let (passes, mut others) = (|value: &str| test.passes(value), rows.clone());
+    let mut others = rows.clone();
     for (at, _) in name.match_indices('_') {
-        let has = |value: &str| value.starts_with('[') && has_member(value, &name[at + 1..], &passes);
+        let has = |value: &str| any_element(value, &name[at + 1..], &mut |readings| test.passes_any(readings));
         remove(&mut others, |hits| retain_by_field(records, &|field| is_key_of(field, &name[..at]), &has, hits))?;
     }
-    remove(&mut others, |hits| {
-        let longest = test.parts().iter().flat_map(|part| plain_runs(part)).max_by_key(|run| run.len());
-        let needle = SearchStrings::in_any_case(longest.unwrap_or_default().as_bytes());
-        needle.iter().try_for_each(|needle| records.retain_any(needle, hits))?;
-        retain_lines(records, hits, |line| {
-            if is_json(line.as_bytes()) {
-                has_member(line, name, &passes)
-            } else {
-                listed_values(line, name).any(passes)
-            }
-        })
-    })?;
     *rows = rows.without(&others);
     Ok(())
+}
+
+impl ListedTerm {
+    fn new(name: String, test: ValueTest) -> Result<Self, QueryError> {
+        let test = CompiledTest::new(test)?;
+        let exact = if let CompiledTest::OneOf(values) = &test
+            && values.len() == 1
+        {
+            &values[..]
+        } else {
+            &[]
+        };
+        let of_value = test.parts().iter().chain(exact).flat_map(|part| plain_runs(part)).max_by_key(|run| run.len());
+        let of_name = plain_runs(&name).flat_map(|run| run.split('_')).max_by_key(|run| run.len());
+        let runs = of_value.into_iter().chain(of_name);
+        let needles = runs.filter_map(|run| SearchStrings::in_any_case(run.as_bytes())).collect();
+        Ok(Self { name, test, needles })
+    }
+
+    fn retain(&self, records: &RecordReader, rows: &mut RowSelection) -> Result<(), BlockError> {
+        self.needles.iter().try_for_each(|needle| records.retain_any(needle, rows))?;
+        retain_lines(records, rows, |line| any_value(line, &self.name, &mut |readings| self.test.passes_any(readings)))
+    }
 }
 
 /// Removes from `rows` those that `retain` keeps.

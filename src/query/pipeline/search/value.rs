@@ -1,10 +1,11 @@
 //! Terms that test the value of a name, which is a stream label, a field or a key in the line. Lines are read only for rows that have
 //! neither label nor field, and parsed only if they mention the name.
 
-use millpond_base::label::{Labels, label_name};
+use millpond_base::label::{Labels, label_name, numbered_field, split_number};
 use millpond_block::ids::IdBloomKeys;
 use millpond_block::long_ids::LongIdKeys;
 use millpond_block::records::RecordReader;
+use millpond_block::rows::ColumnProjection;
 use millpond_block::selection::RowSelection;
 use millpond_block::value_keys::{ValueKey, fold_case};
 use millpond_block::{BlockError, SearchStrings, ValueMapper};
@@ -13,12 +14,15 @@ use regex_automata::meta::Regex;
 use super::{SearchedChunk, Term, remove};
 use crate::error::QueryError;
 use crate::filters::line_regex;
-use crate::pipeline::fields::{is_key_of, is_numbered, unextracted};
+use crate::pipeline::fields::{is_key_of, unextracted};
 use crate::pipeline::labels::{LabelTest, Verdict};
+use crate::pipeline::logfmt::DOUBTFUL;
 use crate::pipeline::projection::{ParsedLabels, Projection};
 use crate::pipeline::{ChunkFilters, StructuredParser};
+use crate::search::MESSAGE;
 use crate::search::ast::{Quantity, ValueTest};
-use crate::search::matching::{any_passes, fits, is_cut_at_space};
+use crate::search::matching::{any_passes, fits};
+use crate::search::pairs::is_cut_at_space;
 
 pub(super) enum CompiledTest {
     /// The parts between the wildcards, with their case folded.
@@ -67,11 +71,25 @@ impl CompiledTest {
     pub(super) fn passes(&self, value: &str) -> bool {
         match self {
             Self::Fits(parts) => fits(value, parts),
-            Self::Any(test) => any_passes(value, &|value| test.passes(value)),
+            Self::Any(test) => any_passes(value, &|readings| test.passes_any(readings)),
             Self::Both(tests) => tests.iter().all(|test| test.passes(value)),
             Self::Regex(regex) => regex.is_match(value),
             Self::OneOf(values) => values.iter().any(|wanted| wanted == value),
             Self::Compare(test) => test.verdict(value) == Verdict::Passes,
+        }
+    }
+
+    pub(super) fn passes_any(&self, values: &[&str]) -> bool {
+        values.iter().take(if self.compares_bytes() { 1 } else { values.len() }).any(|value| self.passes(value))
+    }
+
+    /// Such a test would take the `5` of `5 MB` for bytes.
+    fn compares_bytes(&self) -> bool {
+        match self {
+            Self::Any(test) => test.compares_bytes(),
+            Self::Both(tests) => tests.iter().any(Self::compares_bytes),
+            Self::Compare(test) => matches!(test, LabelTest::Bytes(..)),
+            Self::Fits(_) | Self::OneOf(_) | Self::Regex(_) => false,
         }
     }
 
@@ -160,11 +178,16 @@ impl ValueTerm {
     pub(super) fn may_be_in(&self, chunk: &mut dyn ChunkFilters) -> bool {
         // No filter rules out text in part of a field.
         self.ids.is_empty()
-            || self.otherwise.is_some()
+            || self.beyond_line().is_some()
             || self.ascii_name.is_some()
             || chunk.any_stream(&|labels| self.verdict(labels) == Some(true))
             || self.may_be_in_fields(chunk)
             || self.may_be_in_lines(chunk)
+    }
+
+    /// Returns `otherwise`, unless it needs a passing value in the line.
+    fn beyond_line(&self) -> Option<&Term> {
+        self.otherwise.as_ref().filter(|term| !matches!(term, Term::Listed(_)))
     }
 
     fn may_be_in_fields(&self, chunk: &mut dyn ChunkFilters) -> bool {
@@ -193,7 +216,7 @@ impl ValueTerm {
         }
         self.decide_by_name(&self.name, chunk, rows, &mut missing)?;
         if let Some(name) = &self.ascii_name {
-            remove(&mut missing, |hits| self.retain_by_number(name, chunk, hits))?;
+            remove(&mut missing, |hits| self.retain_by_number(chunk.records, hits))?;
             remove(&mut missing, |hits| self.retain_by_ascii_name(name, chunk, hits))?;
         }
         self.otherwise.iter().try_for_each(|term| remove(&mut missing, |hits| term.retain(chunk, hits)))?;
@@ -202,19 +225,21 @@ impl ValueTerm {
     }
 
     /// Keeps the rows in which 0.2.0 has numbered the name, because another field has the same ASCII name.
-    fn retain_by_number(
-        &self,
-        ascii: &str,
-        chunk: &mut SearchedChunk<'_>,
-        rows: &mut RowSelection,
-    ) -> Result<(), BlockError> {
+    fn retain_by_number(&self, records: &RecordReader, rows: &mut RowSelection) -> Result<(), BlockError> {
         retain_by_field(
-            chunk.records,
-            &|field| is_numbered(field, &self.name),
-            &|value| self.test.passes(value),
+            records,
+            &|field| split_number(field).is_some_and(|(stem, _)| stem == self.name),
+            &|_| true,
             rows,
         )?;
-        retain_by_field(chunk.records, &|field| is_key_of(field, ascii), &|_| true, rows)
+        if !rows.is_empty() {
+            let decoded = records.read(rows, ColumnProjection { lines: false, metadata: true })?;
+            let passes =
+                |at| numbered_field(decoded.metadata(at), &self.name).is_some_and(|(_, it)| self.test.passes(it));
+            let mut verdicts = (0..decoded.len()).map(passes);
+            rows.retain(|_| verdicts.next() == Some(true));
+        }
+        Ok(())
     }
 
     /// Keeps the rows with a passing label or field under the ASCII name, unless another name of the record may have given it that value.
@@ -252,7 +277,16 @@ impl ValueTerm {
         let projection = Projection { parser: StructuredParser::Keys(chunk.parser), names: chunk.names };
         // The limits on a record's labels do not apply, because a search sets none.
         let keys = ParsedLabels::new(&projection, chunk.records, list, chunk.layouts, &mut |_, _| {})?;
-        keys.map(name, list, &mut TestMapper { test: &self.test, exceptions: None }, verdicts)
+        keys.map(
+            name,
+            list,
+            &mut TestMapper {
+                test: &self.test,
+                has_fallback: name == self.name && name != MESSAGE && self.otherwise.is_some(),
+                exceptions: None,
+            },
+            verdicts,
+        )
     }
 
     /// Like [`decide`], by the field of this name, or else by the key in the line.
@@ -267,14 +301,14 @@ impl ValueTerm {
         if !missing.is_empty() && records.has_field(&is_wanted)? {
             // If no field has a passing value, it only matters which rows lack the field.
             let exceptions = (!self.may_be_in_fields(chunk.filters)).then(|| [String::new()]);
-            let mut mapper = TestMapper { test: &self.test, exceptions };
+            let mut mapper = TestMapper { test: &self.test, has_fallback: false, exceptions };
             decide(rows, missing, |list, verdicts| records.map_field(list, &is_wanted, &mut mapper, verdicts))?;
         }
         if !missing.is_empty() && name == self.name && self.ascii_name.is_none() && !self.may_be_in_lines(chunk.filters)
         {
             // No key passes, so keys matter only for the rows that match otherwise.
             let mut failing = missing.clone();
-            self.otherwise.iter().try_for_each(|term| remove(&mut failing, |hits| term.retain(chunk, hits)))?;
+            self.beyond_line().iter().try_for_each(|term| remove(&mut failing, |hits| term.retain(chunk, hits)))?;
             (*rows, *missing) = (rows.without(&failing), missing.without(&failing));
         }
         if missing.is_empty() {
@@ -323,6 +357,8 @@ fn retain_passing(
 /// Maps a value to whether it passes, or to `None` if it is empty.
 struct TestMapper<'a> {
     test: &'a CompiledTest,
+    /// Whether the term can read a doubtful value in other ways.
+    has_fallback: bool,
     /// The empty value, if all others are known to fail.
     exceptions: Option<[String; 1]>,
 }
@@ -331,9 +367,14 @@ impl ValueMapper for TestMapper<'_> {
     type Output = Option<bool>;
 
     fn text(&mut self, value: &str) -> Option<bool> {
-        let passes = (!value.is_empty()).then(|| self.test.passes(value))?;
+        let doubtful = value.strip_suffix(DOUBTFUL);
+        if doubtful.is_some() && self.has_fallback && self.test.compares_bytes() {
+            return None;
+        }
+        let passes = (!value.is_empty()).then(|| self.test.passes(doubtful.unwrap_or(value)))?;
         // The line has the rest of such a value.
-        (passes || !matches!(self.test, CompiledTest::Any(_)) || !is_cut_at_space(value)).then_some(passes)
+        let is_cut = || matches!(self.test, CompiledTest::Any(_)) && is_cut_at_space(value);
+        (passes || !(self.has_fallback && doubtful.is_some() || is_cut())).then_some(passes)
     }
 
     #[inline]
