@@ -547,6 +547,8 @@ fn secrets_are_replaced_in_the_notations_of_go_gson_erlang_and_clojure() {
             "<a>redis://db:6379/0</a>a@b oracle:thin:c##a/pw@db,a@b",
             "<a>redis://db:6379/0</a>a@b oracle:thin:c##a/#@db,a@b",
         ),
+        (r"pg://db?a=1\u0026sslpwd=pw ms://db;PWD={p;w};a", r"pg://db?a=1\u0026sslpwd=# ms://db;PWD=#;a"),
+        ("UID%3Da%3BPWD%3Dpw mysql://a:p w@db/x ; PWD=/root", "UID%3Da%3BPWD%3D# mysql://a:#@db/x ; PWD=/root"),
         ("10001:pw@tcp(db) dsn=7:pw@tcp(db)", "10001:#@tcp(db) dsn=7:#@tcp(db)"),
         ("dial app:a@b/c@tcp(db:3306)/x, then root@tcp(db)/x", "dial app:#@tcp(db:3306)/x, then root@tcp(db)/x"),
         (

@@ -11,7 +11,7 @@ use crate::stages::query::reason;
 
 /// Tokens with a fixed prefix, then credentials that the text before them gives away. Each starts or ends with a literal, so it is found
 /// quickly.
-const TOKENS: [&str; 5] = [
+const TOKENS: [&str; 6] = [
     concat!(
         r"eyJ[\w-]{8,}\.[\w-]{2,}\.[\w-]*(?:\.[\w-]+\.[\w-]+)?",
         r"|mpt_[0-9a-f]{64}",
@@ -28,9 +28,13 @@ const TOKENS: [&str; 5] = [
         r"|Basic +(?P<secret2>[A-Za-z0-9+/]+[A-Z][A-Za-z0-9+/]{4,}=*|[A-Za-z0-9+/]{2,}=+)",
         // The URL of a database has no `@` in its path, so a password may have `#`, `/` and `?` too.
         r"|(?:ql|db|gres|rediss?|amqps?|oracle|clickhouse|sqlserver)(?:\+\w+)?://[\w.%-]*:",
-        r#"(?P<secret3>[^[:^graph:]"\\,;=|<>]+)@"#,
-        r#"|oracle:(?:thin|oci):[\w#$]+/(?P<secret4>[^[:^graph:]"\\@]+|"[^"\s]+")@"#,
-        r#"|[?&;](?:[Pp]assword|pwd|PWD)=(?P<secret5>[^[:^graph:]"\\&;]+)"#,
+        r#"(?P<secret3>[^[:^graph:]"\\,;=|<>]+|[A-Za-z][^\s"\\/@]* [^\s"\\/@]+)@"#,
+        r#"|oracle:(?:thin|oci8?):[\w#$]+/(?P<secret4>[^[:^graph:]"\\@]+|"[^"\s]+")@"#,
+    ),
+    // An option of a URL or of a connection string.
+    concat!(
+        r"(?:[?&;:]|\\u0026|%3B)\w*(?:[Pp]assword|PASSWORD|pwd|Pwd|PWD)(?:=|%3D|\\u003d)",
+        r#"(?P<secret>\{[^}\s"]*\}|[^\s"\\&;<，。；]+)"#,
     ),
     // After the colon, digits up to a slash or a query are a port, and so are those before further hosts or options.
     concat!(
@@ -44,7 +48,7 @@ const TOKENS: [&str; 5] = [
         r#"(?:\b[A-Za-z_]|(?:^|[\s"'=(])\d)\w*:(?P<secret>(?:[^\s"\\:，。；：、]|\\u00)+"#,
         r#"|[^[:^graph:]"\\,;|/](?:[^[:^graph:]"\\,;|]|\\u00)*)@tcp\("#,
     ),
-    r#"\b[A-Za-z_]\w*:(?P<secret>[^[:^graph:]"\\,;|]+)@unix\("#,
+    r#"\b[A-Za-z_]\w*:(?P<secret>[^\s"\\,;|，。；]+)@unix\("#,
 ];
 
 /// Returns true if the line looks like one from the body of a PEM or OpenSSH key, which a reader of files makes a record of its own.
