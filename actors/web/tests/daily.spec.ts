@@ -111,6 +111,18 @@ test("a chart keeps the slowest route although it is rare", async ({ page }) => 
   await expect(region(page, "Chart")).toContainText("the 10 highest of 21 values");
 });
 
+test("sorting and charts say how many lines have the value only within their text", async ({ page }) => {
+  const texts = ["GET /a ms=10", "GET /b done, ms: 9000"];
+  await nodes.push(
+    { service_name: "mixed" },
+    texts.map((text): Entry => [now() - SECOND, text]),
+  );
+  for (const view of [{ rank: "ms" }, { show: "chart", of: "ms" }] as Record<string, string>[]) {
+    await page.goto(search(nodes, { q: "service:mixed", ...view }));
+    await expect(page.getByText("ms counts as missing in 1 of the records")).toBeVisible();
+  }
+});
+
 test("a search that another user has saved opens with its columns, and recent ones stay in their browser", async ({
   page,
   browser,

@@ -110,7 +110,7 @@ function FieldView({ total, ...props }: FieldsProps & { field: FieldCount; total
         <span class="faint">
           {numbers && distinct > props.field.values.length
             ? numbers.unit
-            : `${exact ? "" : "≥ "}${pluralize(distinct, "value")}`}
+            : `${exact ? "" : "≥ "}${pluralize(Math.max(distinct, 1), "value")}`}
         </span>
         <span class="faint field-share" title={`In ${pluralize(records, "line")}`}>
           {percent(records, total)}

@@ -1,7 +1,7 @@
 // Turns a search, a field to group by and a measure into a metric query, and runs it.
 
 import { sum } from "../format";
-import { countFields, type FieldCount, keysOf, sampleLines } from "./field-counts";
+import { countFields, type FieldCount, keysOf, measured, sampleLines, warnOfUnread } from "./field-counts";
 import { withStage } from "./logql";
 import { anyOf, withCondition, withKeys } from "./metric";
 import type { Unit } from "./quantity";
@@ -47,7 +47,7 @@ const isKey = ({ fields, lines, records }: Catalog, name: string) =>
 function metricOf(query: string, { by, of, fn }: Grouping, unit: Unit): Metric {
   const summed = (inner: string) => (by ? `sum by (${by}) (${inner})` : `sum(${inner})`);
   if (!of) return (window) => summed(`count_over_time(${query}${window})`);
-  const values = withStage(query, `| unwrap ${unit === "number" ? of : `${unit}(${of})`} | __error__=""`);
+  const values = withStage(query, `| unwrap ${measured(of, unit)} | __error__=""`);
   if (fn === "sum") return (window) => summed(`sum_over_time(${values}${window})`);
   const call = fn.startsWith("p") ? `quantile_over_time(${Number(fn.slice(1)) / 100}, ` : `${fn}_over_time(`;
   return (window) => `${call}${values}${window}) by (${by})`;
@@ -66,9 +66,9 @@ export async function evaluateGrouping(
     (await countFields(searchOf(query, range), { names: name, limit: COLOURS }, signal)).fields[0];
 
   let query = [by, of].some((name) => name && isKey(catalog, name)) ? withKeys(search.query) : search.query;
-  const measured = of ? (known(of)?.numbers ? known(of) : await count(search.query, of)) : undefined;
-  const unit = measured?.numbers?.unit ?? "number";
-  const unread = (measured?.records ?? 0) - (measured?.numbers?.count ?? 0);
+  const field = of ? (known(of)?.numbers ? known(of) : await count(search.query, of)) : undefined;
+  const unit = field?.numbers?.unit ?? "number";
+  const unread = (field?.records ?? 0) - (field?.numbers?.count ?? 0);
   let group = known(by);
   // The values must be counted among the lines that have the measure.
   if (by && (!group || (of && group.distinct > COLOURS)))
@@ -90,6 +90,7 @@ export async function evaluateGrouping(
   const [found, overall] = await Promise.all([
     evaluateSlots(metric, range, step, signal),
     of ? evaluateOnce(metric, range, signal) : undefined,
+    warnOfUnread(search, of && !known(of) ? measured(of, unit) : "", of && !known(by) ? by : "", signal),
   ]);
   const series = found.map(({ labels, points }): NamedSeries => ({
     labels,

@@ -6,7 +6,7 @@ import { address, go } from "../address";
 import { searchRequest } from "../api";
 import { number, pluralize } from "../format";
 import { useRequest } from "../ui/request";
-import { countFields, type Numbers } from "./field-counts";
+import { countFields, measured, type Numbers, warnOfUnread } from "./field-counts";
 import { appended, Lines, WrapSwitch } from "./lines";
 import { withStage } from "./logql";
 import { anyOf, asName, withCondition, withKeys } from "./metric";
@@ -32,7 +32,9 @@ async function fetchSorted(search: SearchRequest, name: string, ascending: boole
   const within = (query: string) => searchOf(query, search.range, search.oldestFirst);
   const numbersIn = async (query: string) =>
     (await countFields(within(query), { names: name }, signal)).fields[0]?.numbers;
-  const all = await numbersIn(search.query);
+  const { fields, records } = await countFields(within(search.query), { names: name }, signal);
+  const all = fields[0]?.numbers;
+  if (all?.count !== records) await warnOfUnread(search, measured(name, all?.unit ?? "number"), "", signal);
   if (!all) return { lines: [], count: 0 };
   const { unit } = all;
   let [query, rest]: [string, Numbers | undefined] = [withKeys(search.query), all];
@@ -44,7 +46,7 @@ async function fetchSorted(search: SearchRequest, name: string, ascending: boole
     const bound = `${name} ${ascending ? "<=" : ">="} ${literal(edge, unit)}`;
     query = withStage(withCondition(query, name, bound), `| (__error__="" and ${name}!="")`);
   }
-  const sort = `max(${unit === "number" ? name : `${unit}(${name})`})`;
+  const sort = `max(${measured(name, unit)})`;
   const parameters = {
     by: name,
     measures: `${sort},count`,
