@@ -478,6 +478,10 @@ async fn a_pair_is_not_part_of_a_longer_one_and_members_of_lists_can_be_compared
     assert!(world.post(1, "/api/v1/records", "text/plain", "mixed ms=5\nmixed, ms: 7\n").await.status.is_success());
     let errors = run(&url, "stats mixed --measure sum(ms)").await.errors;
     assert!(errors.contains("ms counts as missing in 1 of the records"), "{errors}");
+    for (search, is_idle) in [("mixed -sm:7", true), ("mixed -ms:7", false)] {
+        let errors = run_with(&url, &[], &["delete", search, "--since", "1h", "--dry-run"]).await.errors;
+        assert_eq!(errors.contains("spares no record"), is_idle, "{errors}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -16,6 +16,7 @@ use millpond_core::deletion::newest_timestamp;
 use millpond_core::query::ast::LogQlExpr;
 use millpond_core::query::parser::parse;
 use millpond_core::query::search::rewrite::{advice, doubtful_word};
+use millpond_core::query::search::{log_query, required_terms};
 use millpond_core::time::to_rfc3339;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -81,6 +82,7 @@ pub(super) async fn run(args: &CreateArgs) -> Result<()> {
             "nothing was deleted: {advice}. To delete the records that have exactly this text, put it in double quotes"
         );
     }
+    let search = if let RecordFilter::Search(text) = &filter { text.clone() } else { String::new() };
     let selection = Selection { query: &filter.into_logql()?, start, end };
     selection.check()?;
     let mut client = DeleteClient::new(&args.nodes)?;
@@ -92,6 +94,9 @@ pub(super) async fn run(args: &CreateArgs) -> Result<()> {
     let in_all = if reads_all { selection.count(&client).await.ok() } else { None };
     client.tenant = Some(tenant);
     let count = selection.count(&client).await.inspect(|count| note_other_tenants(in_all, *count));
+    if let Ok(count) = count {
+        selection.warn_of_idle_exclusions(&client, &search, count).await;
+    }
     if args.dry_run {
         return dry_run(&client, &selection, count.context("cannot count the records")?, &scope, args.json).await;
     }
@@ -192,6 +197,18 @@ impl Selection<'_> {
             Some(_) | None => None,
         };
         count.context("unexpected response from the node")
+    }
+
+    /// Names each term of a plain search that is meant to spare records but spares none, as it does with a misspelled name.
+    async fn warn_of_idle_exclusions(&self, client: &DeleteClient, search: &str, count: u64) {
+        let terms = required_terms(search).unwrap_or_default();
+        for term in terms.iter().filter(|term| count > 0 && (term.starts_with('-') || term.contains("!="))) {
+            let others = Vec::from_iter(terms.iter().copied().filter(|other| other != term)).join(" ");
+            let Ok(query) = log_query(&others).map(|logs| logs.to_string()) else { continue };
+            if (Selection { query: &query, ..*self }).count(client).await.is_ok_and(|without| without == count) {
+                eprintln!("warning: `{}` spares no record", escaped(term));
+            }
+        }
     }
 
     /// Returns the newest records, as `/api/v1/search` formats them.
