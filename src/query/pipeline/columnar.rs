@@ -144,7 +144,7 @@ impl ColumnarPlan {
             if columns.rows.len() * names.len() > SCAN_GROUP_VALUES_MAX {
                 columns.defer_all();
             }
-            columns.parse(&Projection { parser, names }, &mut self.layouts)?;
+            columns.parse(&Projection { parser, names, marks: false }, &mut self.layouts)?;
             columns.retain(pipeline.parsed_filters().take(*filters))?;
         }
         if !self.is_complete {

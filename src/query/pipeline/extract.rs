@@ -11,13 +11,9 @@ use super::{LabelSink, LineParseError, LineParser, PipelineErrorKind};
 
 /// Fails only if a line exceeds a per-record limit.
 #[derive(Clone, Copy)]
-pub(super) struct KeyParser {
-    pub(super) dialect: Dialect,
-    logfmt: &'static LogfmtParser,
-}
+pub(super) struct KeyParser(pub(super) Dialect);
 
-static LENIENT: LogfmtParser = LogfmtParser::LENIENT;
-static MARKING: LogfmtParser = LogfmtParser::MARKING;
+static LOGFMT: LogfmtParser = LogfmtParser::LENIENT;
 
 /// Returns true if a line, or every line of a template, is read as JSON.
 pub(crate) fn is_json(line: &[u8]) -> bool {
@@ -25,15 +21,6 @@ pub(crate) fn is_json(line: &[u8]) -> bool {
 }
 
 impl KeyParser {
-    pub(super) const fn new(dialect: Dialect) -> Self {
-        Self { dialect, logfmt: &LENIENT }
-    }
-
-    /// Returns a parser that [marks](super::logfmt::DOUBTFUL) the values that it may have misread.
-    pub(super) fn for_search(dialect: Dialect) -> Self {
-        Self { dialect, logfmt: if dialect == Dialect::V1 { &LENIENT } else { &MARKING } }
-    }
-
     /// Like [`LineParser::parse`], but also finds `names` beyond a limit. It may then report a key twice.
     pub(super) fn parse_with_named<'l>(
         &'l self,
@@ -42,7 +29,7 @@ impl KeyParser {
         found: LabelSink<'_, 'l>,
     ) -> Result<(), LineParseError> {
         self.parse(line, found).inspect_err(|_| {
-            if self.dialect != Dialect::V1 {
+            if self.0 != Dialect::V1 {
                 self.parse_named(line, names, found);
             }
         })
@@ -51,8 +38,7 @@ impl KeyParser {
 
 impl LineParser for KeyParser {
     fn parse<'l>(&'l self, line: &'l str, found: LabelSink<'_, 'l>) -> Result<(), LineParseError> {
-        let parsed =
-            if is_json(line.as_bytes()) { flatten(line, self.dialect, found) } else { self.logfmt.parse(line, found) };
+        let parsed = if is_json(line.as_bytes()) { flatten(line, self.0, found) } else { LOGFMT.parse(line, found) };
         parsed.or_else(|error| if error.failure == PipelineErrorKind::Limit { Err(error) } else { Ok(()) })
     }
 
@@ -60,7 +46,7 @@ impl LineParser for KeyParser {
         if is_json(line.as_bytes()) {
             flatten_wanted(line, names, found)
         } else {
-            self.logfmt.parse_named(line, names, found)
+            LOGFMT.parse_named(line, names, found)
         }
     }
 }
@@ -68,9 +54,8 @@ impl LineParser for KeyParser {
 /// Returns the JSON or logfmt keys of a line with their values: as many as a record may have labels, and those in `names`. If a key occurs
 /// twice, the first value wins.
 pub fn line_keys<'l>(line: &'l str, names: &[String]) -> BTreeMap<Cow<'l, str>, Cow<'l, str>> {
-    static PARSER: KeyParser = KeyParser::new(Dialect::V2);
     let mut keys = BTreeMap::new();
-    let _ = PARSER.parse_with_named(line, names, &mut |name, value| {
+    let _ = KeyParser(Dialect::V2).parse_with_named(line, names, &mut |name, value| {
         keys.entry(name).or_insert(value);
         Ok(())
     });

@@ -13,38 +13,28 @@ use super::json::unescaped;
 use super::{LabelSink, LineParseError, LineParser, PipelineErrorKind};
 use crate::ast::LabelExtraction;
 
-/// Follows an unquoted value that has punctuation or precedes a plain word, as in `user=ann, reason=timed out`. Such a line is not logfmt.
-/// It is a noncharacter, and depends only on a template's constant text.
-pub(super) const DOUBTFUL: char = '\u{ffff}';
-
 /// The `| logfmt` stage.
 pub(super) struct LogfmtParser {
     strict: bool,
     keep_empty: bool,
     /// Whether an unquoted value may contain `=`, as URLs and Base64 do.
     allows_equals: bool,
-    /// Whether [`DOUBTFUL`] is appended to values.
-    marks: bool,
     /// The (label, key) pairs to extract. Empty means all keys.
     keys: Vec<(String, String)>,
 }
 
 impl LogfmtParser {
     /// The parser of `| extract()`.
-    pub(super) const LENIENT: Self =
-        Self { strict: false, keep_empty: false, allows_equals: true, marks: false, keys: Vec::new() };
-    /// The parser of a search.
-    pub(super) const MARKING: Self =
-        Self { strict: false, keep_empty: false, allows_equals: true, marks: true, keys: Vec::new() };
+    pub(super) const LENIENT: Self = Self { strict: false, keep_empty: false, allows_equals: true, keys: Vec::new() };
 
     /// Returns a parser that reports every pair, including those without a value.
     pub(super) fn for_all_pairs(strict: bool, allows_equals: bool) -> Self {
-        Self { strict, keep_empty: true, allows_equals, marks: false, keys: Vec::new() }
+        Self { strict, keep_empty: true, allows_equals, keys: Vec::new() }
     }
 
     pub(super) fn new(strict: bool, keep_empty: bool, fields: &[LabelExtraction]) -> Self {
         let keys = fields.iter().map(|field| (field.label.clone(), field.expression.clone())).collect();
-        Self { strict, keep_empty, allows_equals: false, marks: false, keys }
+        Self { strict, keep_empty, allows_equals: false, keys }
     }
 
     /// Returns true if no line can cause an error, and each pair gives at most one label.
@@ -69,8 +59,7 @@ impl LineParser for LogfmtParser {
             };
             if self.keys.is_empty() {
                 if self.keep_empty || !value.is_empty() {
-                    let is_doubtful = self.marks && scanner.is_doubtful(&value);
-                    found(field_name(key), if is_doubtful { format!("{value}{DOUBTFUL}").into() } else { value })?;
+                    found(field_name(key), value)?;
                 }
                 continue;
             }
@@ -80,6 +69,20 @@ impl LineParser for LogfmtParser {
         }
         Ok(())
     }
+}
+
+/// Returns true if a value that was sliced from the line has no quotes, and has punctuation or precedes a plain word. A line such as
+/// `user=ann, reason=timed out` is not logfmt. This depends only on the constant text of a template.
+pub(super) fn is_doubtful(line: &str, value: &str) -> bool {
+    let start = value.as_ptr().addr().wrapping_sub(line.as_ptr().addr());
+    let Some(after) = line.get(start..).and_then(|rest| rest.strip_prefix(value)) else { return false };
+    let is_punctuation = |byte| matches!(byte, b',' | b';' | b'=' | b'\'' | b'[' | b'<' | b')' | b']' | b'}' | b'>');
+    let next =
+        after.bytes().position(|byte| byte > b' ').map(|at| LogfmtScanner { line: after, at, allows_equals: true });
+    !after.starts_with('"')
+        && (value.ends_with(['.', ':', '!', '?'])
+            || value.bytes().any(is_punctuation)
+            || next.is_some_and(|next| after.as_bytes().get(next.at + next.word_len()) != Some(&b'=')))
 }
 
 struct LogfmtScanner<'l> {
@@ -103,23 +106,6 @@ impl<'l> LogfmtScanner<'l> {
             }
         }
         8 * chunks.len() + rest.iter().position(|byte| matches!(byte, 0..=b' ' | b'=' | b'"')).unwrap_or(rest.len())
-    }
-
-    /// Returns true if the value that was just read needs [`DOUBTFUL`].
-    fn is_doubtful(&self, value: &str) -> bool {
-        let has_punctuation = || {
-            value.ends_with(['.', ':', '!', '?'])
-                || value
-                    .bytes()
-                    .any(|byte| matches!(byte, b',' | b';' | b'=' | b'\'' | b'[' | b'<' | b')' | b']' | b'}' | b'>'))
-        };
-        let precedes_word = || {
-            let spaces = self.line.as_bytes()[self.at..].iter().position(|byte| *byte > b' ');
-            spaces
-                .map(|spaces| Self { at: self.at + spaces, ..*self })
-                .is_some_and(|next| next.line.as_bytes().get(next.at + next.word_len()) != Some(&b'='))
-        };
-        !self.line[..self.at].ends_with('"') && (has_punctuation() || precedes_word())
     }
 
     fn peek(&self) -> Option<u8> {

@@ -223,7 +223,7 @@ impl LogPipeline {
         let mut names = Vec::new();
         stored_filters.iter().for_each(|condition| condition.add_names(&mut names));
         let spelling = PipelineStage::spelling_of(stages);
-        let search = CompiledSearch::new(stages, spelling, KeyParser::for_search(dialect))?.map(Arc::new);
+        let search = CompiledSearch::new(stages, spelling, KeyParser(dialect))?.map(Arc::new);
         let (leading_line_filters, named) = (LineFilters::new(&leading)?, Vec::new());
         let pipeline = Self { leading_line_filters, search, stored_filters, names, steps, named, spelling, dialect };
         if dialect == Dialect::V1 {
@@ -379,7 +379,7 @@ impl CompiledStage {
             PipelineStage::Drop(choices) => Self::Keep(KeepOrDropStage::new(choices, false)?),
             PipelineStage::Keep(choices) => Self::Keep(KeepOrDropStage::new(choices, true)?),
             PipelineStage::Decolorize => Self::Decolorize,
-            PipelineStage::Extract => Self::Extract(KeyParser::new(dialect)),
+            PipelineStage::Extract => Self::Extract(KeyParser(dialect)),
             PipelineStage::Search(_) | PipelineStage::Unicode => {
                 unreachable!("these stages apply to the whole pipeline")
             }

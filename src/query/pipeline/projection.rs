@@ -19,6 +19,7 @@ use millpond_block::{BlockError, LineTemplates, ValueMapper};
 use super::extract::is_json;
 use super::fields::{LabelLimitExceeded, PipelineErrorKind};
 use super::layout::{LayoutCache, LayoutScope, TemplateLayout};
+use super::logfmt::is_doubtful;
 use super::{LineParser, StructuredParser};
 
 /// With up to this many extracted labels, a record cannot exceed its label limit, whatever stream labels and fields it has. Some are spare,
@@ -28,10 +29,15 @@ const EXTRACTED_MAX: usize = FIELDS_PER_RECORD_MAX - 2 * (LABELS_MAX + METADATA_
 /// and every name gets a suffix.
 const EXTRACTED_BYTES_MAX: usize = FIELD_BYTES_PER_RECORD_MAX - 2 * LINE_BYTES_MAX;
 
+/// A noncharacter. As part of the value, it also reaches the rows that are read through a layout.
+pub(super) const DOUBTFUL: char = '\u{ffff}';
+
 /// A parser, and the labels that are wanted from it.
 pub(super) struct Projection<'a> {
     pub(super) parser: StructuredParser<'a>,
     pub(super) names: &'a [String],
+    /// Whether [`DOUBTFUL`] follows the values that logfmt may have misread.
+    pub(super) marks: bool,
 }
 
 /// The result of parsing a line for some of its labels.
@@ -72,7 +78,11 @@ impl Projection<'_> {
                     self.names.iter().position(|wanted| wanted == name).filter(|at| !found.contains(at))
                 {
                     found.push(label);
-                    each(label, &value);
+                    if self.marks && !is_json(line.as_bytes()) && is_doubtful(line, &value) {
+                        each(label, &format!("{value}{DOUBTFUL}"));
+                    } else {
+                        each(label, &value);
+                    }
                 }
             };
             offer(&name);

@@ -45,9 +45,13 @@ pub(crate) fn fits(value: &str, parts: &[String]) -> bool {
 
 /// See [`ValueTest::Any`](super::ast::ValueTest::Any).
 pub(crate) fn any_passes(value: &str, passes: &dyn Fn(&[&str]) -> bool) -> bool {
+    let is_plain = value.bytes().fold(true, |all, byte| {
+        all & (byte.is_ascii_alphanumeric() | (byte == b'-') | (byte == b'_') | (byte == b'/'))
+    });
     passes(&[value])
-        || any_element(value, "", &mut |readings| passes(readings))
-        || own_part(value).is_some_and(|own| passes(&[own]))
+        || !is_plain
+            && (any_element(value, "", &mut |readings| passes(readings))
+                || own_part(value).is_some_and(|own| passes(&[own])))
 }
 
 /// Returns true if a comma between a digit and up to three more is at `at`, as in `1,250`.

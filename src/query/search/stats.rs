@@ -90,6 +90,8 @@ pub struct StatsPlan {
     pending: Vec<usize>,
     /// The names that records may have in their text, each with the query for those records.
     checks: Vec<(String, LogExpr)>,
+    /// The names that have a warning about that.
+    unextracted: Vec<String>,
     /// The rank of each chosen group, after the first query.
     ranks: Option<BTreeMap<Labels, usize>>,
     /// By interval and rank.
@@ -164,6 +166,7 @@ impl StatsPlan {
             limit: parse_limit("limit", limit, STATS_GROUPS)? as usize,
             pending: (0..measures.len()).collect(),
             checks,
+            unextracted: Vec::new(),
             measures,
             ranks: None,
             rows: BTreeMap::new(),
@@ -262,6 +265,7 @@ impl StatsPlan {
             self.table.warnings.insert(format!(
                 "{name} counts as missing in {count} of the records, which have it in an array or within their text; extract it with `| json` or `| regexp`"
             ));
+            self.unextracted.push(name);
         }
     }
 
@@ -322,7 +326,9 @@ impl StatsPlan {
                 "{name} is missing or misread in some records; if it is in an array or a list such as `a=1,b=2`, extract it with `| json` or `| regexp`"
             )
         };
-        let warnings = Vec::from_iter(self.unread_names().into_iter().map(warning));
+        let warnings = Vec::from_iter(
+            self.unread_names().into_iter().filter(|name| self.unextracted.iter().all(|it| it != name)).map(warning),
+        );
         self.table.warnings.extend(warnings);
         StatsTable { rows: self.rows.into_values().collect(), ..self.table }
     }

@@ -73,12 +73,12 @@ impl CompiledSearch {
         let texts =
             stages.iter().filter_map(|stage| if let PipelineStage::Search(text) = stage { Some(text) } else { None });
         let searches: Vec<SearchExpr> =
-            texts.map(|text| parse_in(text, spelling, parser.dialect)).collect::<Result<_, _>>()?;
+            texts.map(|text| parse_in(text, spelling, parser.0)).collect::<Result<_, _>>()?;
         if searches.is_empty() {
             return Ok(None);
         }
         let mut names = Vec::new();
-        let root = Term::new(SearchExpr::All(searches), spelling, parser.dialect, &mut names)?;
+        let root = Term::new(SearchExpr::All(searches), spelling, parser.0, &mut names)?;
         names.sort_unstable();
         names.dedup();
         Ok(Some(Self { root, names, parser }))

@@ -1,6 +1,7 @@
 //! Terms that test the value of a name, which is a stream label, a field or a key in the line. Lines are read only for rows that have
 //! neither label nor field, and parsed only if they mention the name.
 
+use millpond_base::deletion::Dialect;
 use millpond_base::label::{Labels, label_name, numbered_field, split_number};
 use millpond_block::ids::IdBloomKeys;
 use millpond_block::long_ids::LongIdKeys;
@@ -16,8 +17,7 @@ use crate::error::QueryError;
 use crate::filters::line_regex;
 use crate::pipeline::fields::{is_key_of, unextracted};
 use crate::pipeline::labels::{LabelTest, Verdict};
-use crate::pipeline::logfmt::DOUBTFUL;
-use crate::pipeline::projection::{ParsedLabels, Projection};
+use crate::pipeline::projection::{DOUBTFUL, ParsedLabels, Projection};
 use crate::pipeline::{ChunkFilters, StructuredParser};
 use crate::search::MESSAGE;
 use crate::search::ast::{Quantity, ValueTest};
@@ -274,7 +274,8 @@ impl ValueTerm {
         list: &[u32],
         verdicts: &mut [Option<bool>],
     ) -> Result<(), BlockError> {
-        let projection = Projection { parser: StructuredParser::Keys(chunk.parser), names: chunk.names };
+        let marks = chunk.parser.0 != Dialect::V1;
+        let projection = Projection { parser: StructuredParser::Keys(chunk.parser), names: chunk.names, marks };
         // The limits on a record's labels do not apply, because a search sets none.
         let keys = ParsedLabels::new(&projection, chunk.records, list, chunk.layouts, &mut |_, _| {})?;
         keys.map(
