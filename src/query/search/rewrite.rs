@@ -2,6 +2,7 @@
 //!
 //! The parser takes whatever is not its own syntax for text, so such a search finds nothing, or the opposite of what was meant.
 
+use millpond_base::label::{field_name, is_field_name_char};
 use millpond_base::limits::{QUERY_DEPTH_MAX, QUERY_TEXT_BYTES_MAX};
 
 pub use super::commands::Note;
@@ -262,7 +263,7 @@ impl<'a> Rewriter<'a> {
                 self.rest = &self.rest[operator.map_or(0, str::len)..];
                 self.value(name, operator.unwrap_or(":"))
             }
-            None => self.named().unwrap_or_else(|| self.text()),
+            None => self.named().or_else(|| self.punctuated()).unwrap_or_else(|| self.text()),
         });
         if self.changes == changes && name.is_none() {
             start[..start.len() - self.rest.len()].trim_end().to_owned()
@@ -442,6 +443,26 @@ impl<'a> Rewriter<'a> {
         Some(self.value(name.strip_suffix(".keyword").unwrap_or(name), ours))
     }
 
+    /// Reads a term whose name is written as it was sent, such as `耗时(ms):>20` or `"订单 号":7`. In ASCII, only a comparison is not text.
+    fn punctuated(&mut self) -> Option<String> {
+        let (name, after) = match self.rest.strip_prefix('"') {
+            Some(inside) => inside.split_once('"')?,
+            None => self
+                .rest
+                .split_at(self.rest.find(|next: char| !is_field_name_char(next) && !"()[]/%.-".contains(next))?),
+        };
+        let operator = OPERATORS
+            .into_iter()
+            .find(|operator| after.starts_with(operator) && operator.starts_with(':') && *operator != ":!=")?;
+        let value = &after[operator.len()..];
+        let is_name = name.starts_with(char::is_alphabetic) && name.len() <= NAME_BYTES_MAX && field_name(name) != name;
+        let is_term =
+            (!name.is_ascii() || operator.contains(['<', '>'])) && !self.ends_term(value) && !value.starts_with("//");
+        (is_name && is_term).then_some(())?;
+        (self.rest, self.changes) = (value, self.changes + 1);
+        Some(self.value(&field_name(name), operator))
+    }
+
     /// Reads `IN (a, b)` or `NOT IN (a, b)` after a name.
     fn list(&mut self, name: &str, after: &'a str) -> Option<String> {
         let skip = |text: &'a str, word: &str| {
@@ -596,6 +617,7 @@ mod tests {
             ("status:(502 or 504)", "(status:502 OR status:504)"),
             ("service:a b or c", "service:a b OR c"),
             ("a<>1 b:!=2", "a!=1 b!=2"),
+            (r#"金额/元:5 took(ms):>20 "订单 号":A1"#, "金额_元:5 took_ms_:>20 订单_号:A1"),
             ("status:(502)", "status:502"),
             (r#"s!=(1 OR 2) NOT notes > 3 a IN ("x,y")"#, r#"-(s:1 OR s:2) -notes:>3 a:"x,y""#),
             ("connection was refused NOT timeout", "connection was refused -timeout"),
@@ -680,6 +702,7 @@ mod tests {
         for text in [
             r#"a OR b AND -c "d or e" -(f g) status:(502 OR 504) n:[1 TO 9] took>1s route:/api/ message:*a*"#,
             r#"a:~"x or y" ~"a and b" ip:ip(10.0.0.0/8) message:="ok" @pattern:"<_> or <#>""#,
+            r#""status":500 src/main.rs:12 at f(x):3"#,
             "404 NOT FOUND",
             "status:404 NOT FOUND",
             "a:1 AND (b:2 OR b:3) why?",
