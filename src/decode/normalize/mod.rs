@@ -38,6 +38,7 @@ pub(crate) use self::level::{
 };
 pub(crate) use self::message_key::attach_message_key;
 pub use self::message_key::take_message_key;
+pub(crate) use self::names::HEADER_PREFIX;
 pub use self::repair::{ORIGINAL_TIMESTAMP, RecordRepair, TRUNCATED, fit};
 pub(crate) use self::time::in_likely_unit;
 pub use self::time::time_of_value;

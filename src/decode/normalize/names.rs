@@ -11,8 +11,9 @@ use millpond_base::limits::LABEL_NAME_BYTES_MAX;
 use millpond_base::record::SharedText;
 
 use super::TextPairs;
-use crate::protocol::kafka::HEADER_PREFIX;
 
+/// Starts the name of a field that holds a Kafka header.
+pub(crate) const HEADER_PREFIX: &str = "header_";
 /// Bytes reserved for the suffix, such as `_2`, that makes a colliding field name unique.
 const SUFFIX_BYTES: usize = 8;
 

@@ -27,12 +27,11 @@ use millpond_base::record::{Record, SharedText};
 use millpond_base::routing::{FIELD_BYTES, record_cost};
 
 use super::{Header, Message};
-use crate::normalize::{DETECTED_LEVEL, ORIGINAL_TIMESTAMP, TextPairs, level_of_fields};
+use crate::normalize::{DETECTED_LEVEL, HEADER_PREFIX, ORIGINAL_TIMESTAMP, TextPairs, level_of_fields};
 use crate::protocol::{MemoryReservationCallback, ProtocolError};
 
 const KEY_FIELD: &str = "kafka_key";
 const ENCODING_FIELD: &str = "kafka_encoding";
-pub(crate) const HEADER_PREFIX: &str = "header_";
 const NULL: &str = "null";
 const BINARY: &str = "binary";
 const BINARY_NAME: &str = "binary-name";

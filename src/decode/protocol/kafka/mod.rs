@@ -14,7 +14,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use self::batch::MessageReader;
 pub use self::batch::{BatchError, BatchHeader, BatchWriter, Header, Message, Producer};
 pub use self::compression::Compression;
-pub(crate) use self::message::HEADER_PREFIX;
 use self::message::RecordBuilder;
 pub use self::message::{StoredMessage, describes_encoding, keep_header_prefix, stable_cost};
 use super::validate::{self, MetadataBuilder, RecordValidator, SentTimestamp};
