@@ -165,6 +165,13 @@ fn redaction_keeps_the_service_the_level_ids_and_exempt_fields() {
 }
 
 #[test]
+fn an_exempt_name_with_punctuation_also_covers_the_field_that_a_parser_extracts() {
+    let stages = "{kind='logql', query='| json'}, {kind='redact', builtin=['card'], exempt=['订单(号)'], with='#'}";
+    let output = shown(&run(stages, &[r#"{"订单(号)":"4111111111111111","n":"5555555555554444"}"#], &[])).concat();
+    assert!(output.contains(" 订单_号_=4111111111111111") && output.contains(" n=#"), "{output}");
+}
+
+#[test]
 fn an_xml_element_loses_its_nested_text_and_attributes_however_it_is_escaped() {
     let pipeline = pipeline("{kind='redact', fields=['password', 'pin', '密码']}");
     let entities = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;");

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use memchr::memmem;
-use millpond_base::label::{Labels, SERVICE_LABEL};
+use millpond_base::label::{Labels, SERVICE_LABEL, field_name, sent_name};
 use millpond_base::level::{LEVEL_FIELD, LogSeverity};
 use millpond_base::limits::{
     LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, REDACTION_PATTERNS_MAX, REDACTION_SEARCHED_SECRETS_MAX,
@@ -266,7 +266,9 @@ impl RedactStage {
 
     /// A label name such as `__` stands for many fields, so it exempts none of them.
     fn is_exempt(&self, name: &[u8]) -> bool {
-        self.exempt.iter().any(|exempt| is_named(&String::from_utf8_lossy(name), exempt))
+        let name = String::from_utf8_lossy(name);
+        // A parser has replaced the punctuation in the names that it extracted.
+        self.exempt.iter().any(|exempt| is_named(&name, exempt) || sent_name(&name) == field_name(exempt))
     }
 
     fn is_secret_name(&self, name: &[u8]) -> bool {
