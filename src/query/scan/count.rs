@@ -3,8 +3,7 @@
 //! A chunk is counted in the cheapest way that its contents allow: from the counts per minute or per field value that a block stores, else
 //! on columns, and else by running the pipeline on each record.
 
-use millpond_base::label::Labels;
-use millpond_base::label::split_number;
+use millpond_base::label::{Labels, split_number};
 use millpond_block::minutes::MINUTE;
 use millpond_block::rows::{ColumnProjection, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;

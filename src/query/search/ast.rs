@@ -41,9 +41,11 @@ pub enum SearchExpr {
     ///
     /// The value is the first that is not empty of: the stream label, the last field with that name in either spelling, and the first such key
     /// that `| extract()` finds in the line. For a name beyond ASCII, a field that 0.2.0 has numbered comes last, and then a label or field
-    /// under its ASCII name. Without a value, the term matches only if `otherwise` does. That also decides if an unquoted key of a text line
-    /// fails and has punctuation or a plain word after it, unless the name is `message`; a size is then compared only so. For [`ValueTest::Any`], so it does if a field or key
-    /// fails and has an open single quote or bracket.
+    /// under its ASCII name. Without a value, the term matches only if `otherwise` does.
+    ///
+    /// `otherwise` also decides if the value fails and may be misread. That is an unquoted value in a text line that has punctuation or precedes
+    /// a plain word, unless the name is `message`. A comparison of sizes leaves such a value to `otherwise` even if it passes. For
+    /// [`ValueTest::Any`], it is also a field or key with an open single quote or bracket.
     ///
     /// If `name` is `x_extracted` and the stream has the label `x`, the field and the key `x` come before those of `name`.
     Value {

@@ -9,8 +9,8 @@ use regex_automata::meta::Regex;
 use crate::Pace;
 use crate::stages::query::reason;
 
-/// Tokens with a fixed prefix, then credentials that the text before them gives away. Each starts or ends with a literal, so it is found
-/// quickly.
+/// Tokens with a fixed prefix, then credentials that the text before them gives away. Each contains a literal that a search can look for
+/// first.
 const TOKENS: [&str; 6] = [
     concat!(
         r"eyJ[\w-]{8,}\.[\w-]{2,}\.[\w-]*(?:\.[\w-]+\.[\w-]+)?",

@@ -2,7 +2,7 @@
 //! neither label nor field, and parsed only if they mention the name.
 
 use millpond_base::deletion::Dialect;
-use millpond_base::label::{Labels, label_name, numbered_field, split_number};
+use millpond_base::label::{Labels, label_name, numbered_field};
 use millpond_block::ids::IdBloomKeys;
 use millpond_block::long_ids::LongIdKeys;
 use millpond_block::records::RecordReader;
@@ -15,7 +15,7 @@ use regex_automata::meta::Regex;
 use super::{SearchedChunk, Term, remove};
 use crate::error::QueryError;
 use crate::filters::line_regex;
-use crate::pipeline::fields::{is_key_of, unextracted};
+use crate::pipeline::fields::{is_key_of, may_be_numbered, unextracted};
 use crate::pipeline::labels::{LabelTest, Verdict};
 use crate::pipeline::projection::{DOUBTFUL, ParsedLabels, Projection};
 use crate::pipeline::{ChunkFilters, StructuredParser};
@@ -226,12 +226,7 @@ impl ValueTerm {
 
     /// Keeps the rows in which 0.2.0 has numbered the name, because another field has the same ASCII name.
     fn retain_by_number(&self, records: &RecordReader, rows: &mut RowSelection) -> Result<(), BlockError> {
-        retain_by_field(
-            records,
-            &|field| split_number(field).is_some_and(|(stem, _)| stem == self.name),
-            &|_| true,
-            rows,
-        )?;
+        retain_by_field(records, &|field| may_be_numbered(std::slice::from_ref(&self.name), field), &|_| true, rows)?;
         if !rows.is_empty() {
             let decoded = records.read(rows, ColumnProjection { lines: false, metadata: true })?;
             let passes =
@@ -278,16 +273,8 @@ impl ValueTerm {
         let projection = Projection { parser: StructuredParser::Keys(chunk.parser), names: chunk.names, marks };
         // The limits on a record's labels do not apply, because a search sets none.
         let keys = ParsedLabels::new(&projection, chunk.records, list, chunk.layouts, &mut |_, _| {})?;
-        keys.map(
-            name,
-            list,
-            &mut TestMapper {
-                test: &self.test,
-                has_fallback: name == self.name && name != MESSAGE && self.otherwise.is_some(),
-                exceptions: None,
-            },
-            verdicts,
-        )
+        let has_fallback = name == self.name && name != MESSAGE && self.otherwise.is_some();
+        keys.map(name, list, &mut TestMapper { test: &self.test, has_fallback, exceptions: None }, verdicts)
     }
 
     /// Like [`decide`], by the field of this name, or else by the key in the line.
