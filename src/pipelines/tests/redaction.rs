@@ -556,6 +556,7 @@ fn secrets_are_replaced_in_the_notations_of_go_gson_erlang_and_clojure() {
         ),
         (r"pg://db?a=1\u0026sslpwd=pw ms://db;PWD={p;w};a", r"pg://db?a=1\u0026sslpwd=# ms://db;PWD=#;a"),
         ("UID%3Da%3BPWD%3Dpw mysql://a:p w@db/x ; PWD=/root", "UID%3Da%3BPWD%3D# mysql://a:#@db/x ; PWD=/root"),
+        ("smtp://a:123,x=y@mail ftp://a:1;b/c@host", "smtp://a:#@mail ftp://a:#@host"),
         ("10001:pw@tcp(db) dsn=7:pw@tcp(db)", "10001:#@tcp(db) dsn=7:#@tcp(db)"),
         ("dial app:a@b/c@tcp(db:3306)/x, then root@tcp(db)/x", "dial app:#@tcp(db:3306)/x, then root@tcp(db)/x"),
         (

@@ -36,11 +36,10 @@ const TOKENS: [&str; 6] = [
         r"(?:[?&;:]|\\u0026|%3B)\w*(?:[Pp]assword|PASSWORD|pwd|Pwd|PWD)(?:=|%3D|\\u003d)",
         r#"(?P<secret>\{[^}\s"]*\}|[^\s"\\&;<，。；]+)"#,
     ),
-    // After the colon, digits up to a slash or a query are a port, and so are those before further hosts or options.
+    // After the colon, digits up to a slash or a query are a port, and so are those before an option `user=`.
     concat!(
-        r#":(?://|\\/\\/)[^\s:/"\\]*:(?P<secret>"#,
-        r#"(?:[^\s\d/?#"\\]|\d+[^\s\d/?#"\\,;]|\d*\\u00)(?:[^\s/?#"\\]|\\u00)*|\d+(?:[,;][^\s/?#"\\=]*)?"#,
-        r#"|(?:[^\s\d/?#"\\@]|\d+[^\s\d/?#"\\@,;])(?:[^\s"\\@]|\\/|\\u00)*)@"#,
+        r#":(?://|\\/\\/)[^\s:/"\\]*:(?:\d+(?:[,;][^\s"\\@]*)?[?&;]user=[^\s"\\@]*"#,
+        r#"|(?P<secret>(?:[^\s/?#"\\]|\\u00)+|\d*[^\s\d/?#"\\@](?:[^\s"\\@]|\\/|\\u00)*))@"#,
     ),
     // The address of a MySQL server, as Go's driver spells it. A password with a colon must not look like a list or a URL, and a
     // numeric user not like the end of a time.
