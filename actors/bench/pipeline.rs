@@ -38,7 +38,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "NAMES", default_value = "status,route,duration_ms")]
     fields: String,
     /// How often to repeat each run. The median counts
-    #[arg(long, default_value = "5")]
+    #[arg(long, default_value = "1")]
     rounds: NonZeroUsize,
     #[command(flatten)]
     pub(super) common: CommonBenchArgs,
@@ -54,6 +54,18 @@ struct RunCost {
     segment_megabytes: f64,
 }
 
+impl RunCost {
+    fn median(mut runs: Vec<Self>) -> Self {
+        runs.sort_by(|left, right| left.total.total_cmp(&right.total));
+        let (lower, upper) = (runs[(runs.len() - 1) / 2], runs[runs.len() / 2]);
+        Self {
+            acknowledged: lower.acknowledged.midpoint(upper.acknowledged),
+            total: lower.total.midpoint(upper.total),
+            segment_megabytes: lower.segment_megabytes.midpoint(upper.segment_megabytes),
+        }
+    }
+}
+
 pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     let (lines, what) = lines(args)?;
     let pushes = prepare(&lines, args.bytes);
@@ -66,16 +78,15 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
     );
     let stages = [format!("| json {}", args.fields), "| json".to_owned()];
     // The speed of a shared host drifts by more than a pipeline costs, so the runs alternate.
-    let mut costs: [Vec<RunCost>; 3] = Default::default();
+    let first = measure(args, None, &pushes, records).await?;
+    let mut costs = [Vec::new(), Vec::new(), vec![first]];
     for _ in 0..args.rounds.get() {
-        for (stage, costs) in [None, Some(&stages[0]), Some(&stages[1])].into_iter().zip(&mut costs) {
+        for (stage, costs) in [Some(&stages[0]), Some(&stages[1]), None].into_iter().zip(&mut costs) {
             costs.push(measure(args, stage.map(String::as_str), &pushes, records).await?);
         }
     }
-    let [baseline, costs @ ..] = costs.map(|mut costs| {
-        costs.sort_by(|left, right| left.total.total_cmp(&right.total));
-        costs[costs.len() / 2]
-    });
+    let last = costs[2][args.rounds.get()];
+    let [costs @ .., baseline] = costs.map(RunCost::median);
     let RunCost { total, acknowledged, segment_megabytes } = baseline;
     for (stage, cost) in stages.iter().zip(costs) {
         let name = |what: &str| format!("`{stage}`: {what}");
@@ -86,8 +97,11 @@ pub(super) async fn run(args: &Args) -> Result<BenchReport> {
         report.figure_over(&until, cost.acknowledged, "µs/record", acknowledged);
         report.figure_over(&name("size of the segments"), cost.segment_megabytes, "MB", segment_megabytes);
     }
-    report.figure("baseline: ingest CPU time without a pipeline", total, "µs/record");
-    report.figure("baseline: ingest CPU time until the last acknowledgement", acknowledged, "µs/record");
+    report.figure("baseline: ingest CPU time without a pipeline, before the other runs", first.total, "µs/record");
+    report.figure("baseline: ingest CPU time without a pipeline, after the other runs", last.total, "µs/record");
+    let both = first.acknowledged.midpoint(last.acknowledged);
+    report.figure("baseline: ingest CPU time until the last acknowledgement, mean of both", both, "µs/record");
+    report.figure("baseline: ingest CPU time without a pipeline, median of all runs", total, "µs/record");
     report.figure("baseline: size of the segments", segment_megabytes, "MB");
     Ok(report)
 }
