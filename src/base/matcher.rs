@@ -68,7 +68,7 @@ impl fmt::Display for QuotedLogqlString<'_> {
             match c {
                 '"' | '\\' | '\n' | '\r' | '\t' => write!(f, "{}", c.escape_default())?,
                 c if c.is_control() => write!(f, "\\U{:08x}", u32::from(c))?,
-                c => write!(f, "{c}")?,
+                c => fmt::Write::write_char(f, c)?,
             }
         }
         f.write_str("\"")

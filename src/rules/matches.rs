@@ -75,6 +75,10 @@ impl MatchBatch {
         self.groups.is_empty()
     }
 
+    pub fn label_bytes(&self) -> usize {
+        self.groups.keys().map(label_bytes).sum()
+    }
+
     pub fn offset(&self, shard: ShardId) -> u64 {
         self.offsets.get(shard.0 as usize).copied().unwrap_or(0)
     }

@@ -14,11 +14,14 @@ use millpond_core::{limits, mutant};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::term::{Term, destination_name};
+use super::term::{Term, destination_name, stored_bytes};
 use super::{RetryPause, RuleFailure};
 use crate::runtime::env::receivers::{ReceiverError, ReceiverRequest};
 use crate::runtime::supervision::lock_unpoisoned;
 use crate::runtime::tenant_slots::TenantSlots;
+
+/// What each alert adds to the cost of a request, for its templates and the queries for its lines.
+const ALERT_COST_BYTES: usize = 4 << 10;
 
 /// Paces the requests of all rules to one receiver.
 #[derive(Debug)]
@@ -28,6 +31,8 @@ pub(super) struct ReceiverGate {
     /// A tenant's further requests wait here, so that another tenant's request is the next to get a turn.
     turns: TenantSlots,
     not_before: Mutex<Instant>,
+    /// Notified when a retry succeeds, so that the others need not wait for their budget.
+    recovered: Notify,
 }
 
 impl ReceiverGate {
@@ -40,7 +45,8 @@ impl ReceiverGate {
         // A receiver may hang on the alerts of one tenant only. Slack takes one message at a time from all.
         let of_all = if kind == ReceiverKind::Slack { 1 } else { 2 * of_tenant };
         let (requests, turns) = (Semaphore::new(of_all), TenantSlots::new(of_tenant));
-        let gate = Arc::new(Self { kind, requests, turns, not_before: Mutex::new(Instant::now()) });
+        let (not_before, recovered) = (Mutex::new(Instant::now()), Notify::new());
+        let gate = Arc::new(Self { kind, requests, turns, not_before, recovered });
         gates.insert(receiver.name.to_string(), Arc::clone(&gate));
         gate
     }
@@ -66,19 +72,43 @@ struct Delivery {
     destination: Destination,
     /// When Alertmanager gets the firing alerts again.
     resend_at: Instant,
+    /// Set if the last request has failed.
+    retry: Option<Retry>,
+}
+
+/// Every attempt at a request reads its lines and expands its templates again, so a tenant's retries have a budget.
+struct Retry {
+    tenant: String,
+    bytes: usize,
+    gate: Arc<ReceiverGate>,
+}
+
+impl Retry {
+    async fn wait(&self, term: &Term) {
+        tokio::select! {
+            biased;
+            () = self.gate.recovered.notified() => {}
+            () = term.retries.spend(&self.tenant, self.bytes) => {}
+        }
+    }
 }
 
 /// Runs until the evaluator stops it. `changed` is notified when the rule's state changes.
 pub(super) async fn run(term: Arc<Term>, id: String, destination: Destination, changed: Arc<Notify>) {
     let (mut delivery, mut pause) =
-        (Delivery { term, id, destination, resend_at: Instant::now() }, RetryPause::default());
+        (Delivery { term, id, destination, resend_at: Instant::now(), retry: None }, RetryPause::default());
     loop {
         match delivery.step().await {
             Ok(true) => pause.reset(),
             Ok(false) => drop(
                 timeout_at(delivery.resend_at.max(Instant::now() + limits::RULE_RETRY.0), changed.notified()).await,
             ),
-            Err(_) => sleep(pause.next()).await,
+            Err(_) => {
+                sleep(pause.next()).await;
+                if let Some(retry) = &delivery.retry {
+                    retry.wait(&delivery.term).await;
+                }
+            }
         }
     }
 }
@@ -96,7 +126,7 @@ impl Delivery {
         let Some(rule) = self.state()?.filter(is_due).map(|state| state.rule) else { return Ok(false) };
         let attempt = match &self.destination {
             Destination::History => self.store_history(&rule.tenant).await?,
-            Destination::Receiver(name) => self.notify(name, &rule.tenant).await?,
+            Destination::Receiver(name) => self.notify(&name.clone(), &rule.tenant).await?,
         };
         let resend_at = Instant::now() + limits::ALERT_RESEND_EVERY;
         let Some(Attempt { sequence, outcome }) = attempt else {
@@ -170,7 +200,7 @@ impl Delivery {
         Ok(Some(Attempt { sequence: Some(sequence), outcome: store.await }))
     }
 
-    async fn notify(&self, name: &str, tenant: &str) -> Result<Option<Attempt>, RuleFailure> {
+    async fn notify(&mut self, name: &str, tenant: &str) -> Result<Option<Attempt>, RuleFailure> {
         let config = self.term.alerts.context.config();
         let Some(receiver) = config.cluster.alerts.receivers_of(tenant).find(|receiver| receiver.name.as_str() == name)
         else {
@@ -193,9 +223,17 @@ impl Delivery {
         let key = sequence
             .filter(|_| receiver.kind != ReceiverKind::Alertmanager)
             .map(|sequence| format!("{}-{sequence}", self.id));
-        let request =
-            ReceiverRequest { receiver: receiver.clone(), key, body: self.body(state, message, receiver).await? };
-        Ok(Some(Attempt { sequence, outcome: self.send(request, &gate).await }))
+        // The first alert is free, so that the retries of an ordinary rule never wait for those of large ones.
+        let further = message.alerts.len().min(limits::ALERTS_WITH_LINES_MAX) - 1;
+        let body = self.body(state, message, receiver).await?;
+        let bytes = body.len() + further * ALERT_COST_BYTES + stored_bytes(&self.term.catalogue(), &self.id);
+        let outcome = self.send(ReceiverRequest { receiver: receiver.clone(), key, body }, &gate).await;
+        if outcome.is_err() {
+            self.retry = Some(Retry { tenant: tenant.to_owned(), bytes, gate: Arc::clone(&gate) });
+        } else if self.retry.take().is_some() {
+            gate.recovered.notify_waiters();
+        }
+        Ok(Some(Attempt { sequence, outcome }))
     }
 
     async fn body(

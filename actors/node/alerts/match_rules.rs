@@ -21,10 +21,6 @@ use super::{AlertsHandle, RetryPause, RuleFailure, scope_of};
 /// How long a rule with a backlog reads before it notifies of what it has.
 const BACKLOG_WAIT: Duration = Duration::from_millis(500);
 
-/// A rule keeps its tenant's slot a millisecond longer for each of these that it has matched, up to `PACE_MAX`.
-const PACED_BYTES: usize = 1 << 10;
-const PACE_MAX: Duration = Duration::from_millis(80);
-
 /// The end of each shard. Empty until the first poll.
 pub(super) type ShardEnds = Arc<Vec<Result<u64, QueryError>>>;
 
@@ -58,12 +54,21 @@ async fn follow(
     let mut state = load()?;
     let mut stored = state.offsets.clone().or_else(|| rule.origin.offsets.clone()).unwrap_or_default();
     let (mut batch, mut stored_at, mut lost) = (MatchBatch::new(stored.clone()), Instant::now(), None);
-    let mut deletes = term.alerts.deletes_of(&rule.identity.tenant)?;
+    let (mut deletes, mut has_turn) = (term.alerts.deletes_of(&rule.identity.tenant)?, false);
     loop {
         // The evaluator owns the sender, and stops this task before it drops that.
         drop(ends.changed().await);
         let (began, targets) = (Instant::now(), ends.borrow_and_update().clone());
         let mut failure = read(term, rule, &targets, &mut batch).await;
+        let now = term.alerts.now();
+        let is_due = !batch.is_empty() && !(0..rule.schedule.interval).contains(&(now - state.notified_at));
+        let is_checkpoint = batch.offsets != stored
+            && (batch.is_empty() && stored_at.elapsed() >= limits::MATCH_CHECKPOINT_EVERY
+                || mutant!(MatchOffsetsStoredEarly));
+        // The turn outlasts a new batch, so that frequent delete requests cannot starve the rule.
+        if (is_due || is_checkpoint) && !std::mem::replace(&mut has_turn, true) {
+            term.pace(&rule.identity, batch.label_bytes()).await;
+        }
         let earlier = std::mem::replace(&mut deletes, term.alerts.deletes_of(&rule.identity.tenant)?);
         if deletes != earlier {
             // The batch may have values of records that are deleted now, or lack those of a request that was cancelled.
@@ -87,15 +92,11 @@ async fn follow(
         failure = failure.or_else(|| Some(lost.as_ref()?.0.clone()));
         term.set_health(&rule.identity, began, failure.as_ref());
         let now = term.alerts.now();
-        let is_quiet = (0..rule.schedule.interval).contains(&(now - state.notified_at));
-        let evaluated = if !batch.is_empty() && !is_quiet {
+        let evaluated = if is_due {
             let transitions = batch.transitions(rule, now, &term.alerts.external());
             let alerts = transitions.iter().map(|transition| transition.alert.clone()).collect();
             Evaluated { at: now, alerts, offsets: Some(batch.offsets.clone()), transitions }
-        } else if batch.offsets != stored
-            && (batch.is_empty() && stored_at.elapsed() >= limits::MATCH_CHECKPOINT_EVERY
-                || mutant!(MatchOffsetsStoredEarly))
-        {
+        } else if is_checkpoint {
             let is_shown = now - state.notified_at < rule.schedule.interval.max(nanos(limits::ALERT_HOLD));
             let alerts = if is_shown { state.alerts.clone() } else { Vec::new() };
             Evaluated { at: now, alerts, offsets: Some(batch.offsets.clone()), transitions: Vec::new() }
@@ -110,7 +111,7 @@ async fn follow(
         // The batch is only valid on top of this evaluation, even if another evaluator has stored a later one.
         state = load()?;
         state.generation = generation + 1;
-        (stored, stored_at) = (batch.offsets.clone(), Instant::now());
+        (stored, stored_at, has_turn) = (batch.offsets.clone(), Instant::now(), false);
         if records > 0 {
             batch = MatchBatch::new(stored.clone());
         }
@@ -124,8 +125,8 @@ async fn read(term: &Term, rule: &Rule, ends: &ShardEnds, batch: &mut MatchBatch
     let known = (0..).map(ShardId).zip(ends.iter()).filter_map(|(shard, end)| Some((shard, *end.as_ref().ok()?)));
     let mut behind: Vec<_> = known.filter(|(shard, end)| batch.offset(*shard) < *end).collect();
     if !behind.is_empty() {
-        let [_own, shared] = term.match_slots.acquire(&rule.identity.tenant).await;
-        let (scope, began, mut bytes) = (scope_of(rule), Instant::now(), 0);
+        let _slots = term.match_slots.acquire(&rule.identity.tenant).await;
+        let (scope, began) = (scope_of(rule), Instant::now());
         while !behind.is_empty() && began.elapsed() < BACKLOG_WAIT {
             for (shard, end) in std::mem::take(&mut behind) {
                 let from = term.empty_ranges.skip(&term.alerts, &scope, shard, batch.offset(shard)..end).await;
@@ -139,10 +140,7 @@ async fn read(term: &Term, rule: &Rule, ends: &ShardEnds, batch: &mut MatchBatch
                     limit: limits::MATCH_RECORDS_PER_READ,
                     since: None,
                 };
-                let add = |records: Vec<ResultRecord>, next| {
-                    bytes += records.iter().map(|record| record.line.len()).sum::<usize>();
-                    batch.add(by, shard, &records, next);
-                };
+                let add = |records: Vec<ResultRecord>, next| batch.add(by, shard, &records, next);
                 match term.alerts.queries.matching_records(shard, query, &scope, add).await {
                     Ok(()) => behind.extend((from + 1..end).contains(&batch.offset(shard)).then_some((shard, end))),
                     Err(error) => {
@@ -153,11 +151,6 @@ async fn read(term: &Term, rule: &Rule, ends: &ShardEnds, batch: &mut MatchBatch
                     }
                 }
             }
-        }
-        // All rules wake at the same poll. If many stored large matches at once, they would take the cores from other tenants.
-        drop(shared);
-        if bytes >= PACED_BYTES {
-            sleep(Duration::from_millis((bytes / PACED_BYTES) as u64).min(PACE_MAX)).await;
         }
     }
     failure.map(RuleFailure::Query)

@@ -13,6 +13,7 @@
 //! | `status`, `report`, `backtest` | answer users |
 
 mod backtest;
+mod budget;
 mod delivery;
 mod empty_ranges;
 mod erasure;

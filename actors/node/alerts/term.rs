@@ -15,8 +15,9 @@ use millpond_core::rules::rule::RuleIdentity;
 use millpond_core::rules::shortened;
 use millpond_core::rules::state::{Destination, Evaluated, RuleState};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
+use super::budget::Budget;
 use super::delivery::ReceiverGate;
 use super::empty_ranges::EmptyRanges;
 use super::metrics::AlertMetrics;
@@ -25,13 +26,8 @@ use crate::metadata::catalogue::{CatalogueError, change_catalogue};
 use crate::runtime::env::WorkerThread;
 use crate::runtime::tenant_slots::TenantSlots;
 
-/// A state of this size takes milliseconds to change, and so does one that gains this many transitions.
-const LARGE_STATE_BYTES: usize = 8 << 10;
+/// A state that gains this many transitions takes milliseconds to change, as a large one does.
 const MANY_TRANSITIONS: usize = 32;
-/// The rate at which a tenant may change large states.
-const PACED_STATE_BYTES_PER_MS: usize = 512;
-/// The rate for a rule whose earlier notifications still wait. Its new ones can only queue up, so they may as well be fewer.
-const BACKLOG_BYTES_PER_MS: usize = 64;
 
 /// Limits the concurrent queries of rules, in total and per tenant.
 #[derive(Debug)]
@@ -70,7 +66,9 @@ pub(super) struct Term {
     pub(super) gates: Mutex<BTreeMap<String, Arc<ReceiverGate>>>,
     /// One slot per rule, which keeps its evaluation and its deliveries from invalidating each other's changes.
     locks: TenantSlots,
-    pauses: TenantSlots,
+    changes: Budget,
+    /// Separate, so that a receiver that is down does not delay the notifications for the others.
+    pub(super) retries: Budget,
 }
 
 impl Term {
@@ -86,7 +84,8 @@ impl Term {
             history_slots: TenantSlots::new(limits::RULE_STATES_DECODED_MAX),
             gates,
             locks: TenantSlots::new(1),
-            pauses: TenantSlots::new(1),
+            changes: Budget::default(),
+            retries: Budget::default(),
         }
     }
 
@@ -103,17 +102,12 @@ impl Term {
     }
 
     pub(super) fn state(&self, rule: &RuleIdentity) -> Result<RuleState, RuleFailure> {
-        Ok(self.stored_state(&rule.id)?.map_or_else(|| RuleState::new(rule.clone()), |stored| stored.value))
+        Ok(state_in(&self.catalogue(), rule)?.value)
     }
 
-    /// Every change decodes, encodes and replicates a whole state. A tenant's rules therefore pause one after another, which limits
-    /// the bytes that they change per second.
-    async fn pause(&self, rule: &RuleIdentity, bytes_per_ms: usize) {
-        let bytes = stored_bytes(&self.catalogue(), rule);
-        if bytes >= LARGE_STATE_BYTES {
-            let _turn = self.pauses.acquire(&rule.tenant).await;
-            sleep(Duration::from_millis((bytes / bytes_per_ms) as u64)).await;
-        }
+    /// Waits for a turn to change a rule's state, which gains `bytes`. Every change decodes, encodes and replicates all of it.
+    pub(super) async fn pace(&self, rule: &RuleIdentity, bytes: usize) {
+        self.changes.spend(&rule.tenant, stored_bytes(&self.catalogue(), &rule.id) + bytes).await;
     }
 
     /// Commits a change to an object, and waits until this node has applied it.
@@ -157,17 +151,14 @@ impl Term {
                 room(cluster, &own, is_gaining && !has_quotas)?
             };
             let receivers = config.cluster.alerts.selected(&own.tenant, &own.receivers);
-            let rate = if state.outbox.is_empty() { PACED_STATE_BYTES_PER_MS } else { BACKLOG_BYTES_PER_MS };
             state.rule = own.clone();
             let dropped = state.record(evaluated, &receivers, room);
             let dropped = dropped.map_err(|error| RuleFailure::Permanent(error.to_string()))?;
-            Ok((Vec::from_iter(dropped.into_iter().flat_map(|notification| notification.owed)), rate))
+            Ok(Vec::from_iter(dropped.into_iter().flat_map(|notification| notification.owed)))
         };
-        let (dropped, rate) = self.change(rule, (is_gaining, grows_large), record).await?;
-        for destination in dropped {
+        for destination in self.change(rule, (is_gaining, grows_large), record).await? {
             self.dropped(rule, &destination, 1, "too many are waiting");
         }
-        self.pause(rule, rate).await;
         Ok(())
     }
 
@@ -183,9 +174,9 @@ impl Term {
             state.acknowledge(&destination, sequence);
             Ok(())
         };
-        if stored_bytes(&self.catalogue(), rule) > 0 {
+        if stored_bytes(&self.catalogue(), &rule.id) > 0 {
             self.change(rule, (false, false), acknowledge).await?;
-            self.pause(rule, PACED_STATE_BYTES_PER_MS).await;
+            self.pace(rule, 0).await;
         }
         Ok(())
     }
@@ -200,11 +191,9 @@ impl Term {
         let deletes = self.alerts.deletes_of(&rule.tenant).ok();
         let _lock = self.locks.acquire(&rule.id).await;
         let (cluster, own) = (self.alerts.context.state.cluster().current(), rule.clone());
-        let is_large = grows_large || stored_bytes(cluster.catalogue(), rule) >= LARGE_STATE_BYTES;
+        let is_large = grows_large || stored_bytes(cluster.catalogue(), &rule.id) >= limits::RULE_WORK_FREE_BYTES;
         let work = move || {
-            let absent =
-                || Versioned { name: own.id.clone(), version: RaftIndex(0), value: RuleState::new(own.clone()) };
-            let mut stored = cluster.catalogue().get::<RuleState>(&own.id)?.unwrap_or_else(absent);
+            let mut stored = state_in(cluster.catalogue(), &own)?;
             let outcome = edit(&cluster, &mut stored.value)?;
             let command = stored.replace(&stored.value);
             let command = if is_gaining { cluster.within_quota([own.tenant], command) } else { command };
@@ -256,13 +245,18 @@ fn room(cluster: &ClusterState, rule: &RuleIdentity, needs_room: bool) -> Result
         let why = "there is no room for more alerts; aggregate the rules with the most alerts";
         return Err(RuleFailure::Transient(why.to_owned()));
     }
-    let own = stored_bytes(cluster.catalogue(), rule);
+    let own = stored_bytes(cluster.catalogue(), &rule.id);
     let room = usize::try_from((max / 2 + own as u64).saturating_sub(used)).unwrap_or(usize::MAX);
     Ok(room.max(limits::RULE_STATE_BYTES_KEPT))
 }
 
-fn stored_bytes(catalogue: &Catalogue, rule: &RuleIdentity) -> usize {
-    catalogue.list::<RuleState>(&rule.id).map(|(.., bytes)| bytes).sum()
+fn state_in(catalogue: &Catalogue, rule: &RuleIdentity) -> Result<Versioned<RuleState>, RuleFailure> {
+    let absent = || Versioned { name: rule.id.clone(), version: RaftIndex(0), value: RuleState::new(rule.clone()) };
+    Ok(catalogue.get(&rule.id)?.unwrap_or_else(absent))
+}
+
+pub(super) fn stored_bytes(catalogue: &Catalogue, id: &str) -> usize {
+    catalogue.list::<RuleState>(id).map(|(.., bytes)| bytes).sum()
 }
 
 /// Returns the name of a destination in metrics and logs. No receiver can have that of the history.
