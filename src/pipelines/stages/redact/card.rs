@@ -5,7 +5,7 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use super::escapes::{find_in_translation, first_character};
+use super::escapes::{find_in_translation, first_character, half_width};
 
 pub(super) const DIGITS: RangeInclusive<usize> = 13..=19;
 /// The length of the first group of a number that is written in groups.
@@ -44,9 +44,7 @@ fn find_any_width(text: &[u8], spans: &mut Vec<Range<usize>>) {
         return find_ascii(text, spans);
     }
     let narrow = |rest: &[u8]| match first_character(rest)? {
-        (wide @ ('－' | '０'..='９'), length) => {
-            Some((char::from(b'-' + (wide as u32 - '－' as u32) as u8), length))
-        }
+        (wide @ ('－' | '０'..='９'), length) => Some((half_width(wide), length)),
         ('\u{3000}' | '\u{a0}', length) => Some((' ', length)),
         _ => None,
     };

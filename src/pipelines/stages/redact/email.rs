@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use millpond_base::words::{is_inside_word, is_word_byte};
 
-use super::escapes::{escaped_character, find_in_translation, first_character, last_character};
+use super::escapes::{escaped_character, find_in_translation, first_character, half_width, last_character};
 
 /// The first bytes of the spellings of `@`.
 pub(super) const SIGN_INITIALS: [u8; 3] = *b"@%\\";
@@ -24,7 +24,7 @@ pub(super) fn find(text: &[u8], spans: &mut Vec<Range<usize>>) {
     if !text.is_ascii() && memchr::memmem::find(text, WIDE_SIGN.as_bytes()).is_some() {
         let narrow = |rest: &[u8]| match first_character(rest)? {
             (wide @ ('＠' | '．' | '－' | '＿' | '０'..='９' | 'Ａ'..='Ｚ' | 'ａ'..='ｚ'), length) => {
-                Some((char::from(b'-' + (wide as u32 - '－' as u32) as u8), length))
+                Some((half_width(wide), length))
             }
             _ => None,
         };

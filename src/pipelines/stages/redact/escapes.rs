@@ -13,6 +13,11 @@ const NESTED_DOCUMENTS_MAX: usize = 4;
 
 type Detector<'a> = &'a dyn Fn(&[u8], &mut Vec<Range<usize>>);
 
+/// Returns the ASCII character of a full-width form from the hyphen on.
+pub(super) fn half_width(wide: char) -> char {
+    char::from(b'-' + (wide as u32 - '－' as u32) as u8)
+}
+
 /// Returns the first character and the length of its spelling.
 pub(super) fn first_character(text: &[u8]) -> Option<(char, usize)> {
     let start = text[..text.len().min(ESCAPE_BYTES)].utf8_chunks().next()?.valid();
