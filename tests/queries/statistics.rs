@@ -65,7 +65,7 @@ async fn stats_measure_the_ranked_groups_and_say_what_they_leave_out() {
         ("--measure median(ms)", "", "expected count, or distinct"),
         ("--by service --measure p50(ms)", "service_name,p50(ms)|api,25|", "leaves out"),
         ("{service_name=`api`}|decolorize --by user --limit 1", "user,count|ann,3|", "more groups"),
-        ("--by имя", "имя,count|,6|", "no record has a value for имя"),
+        ("--by имя", "имя,count|,6|", "no row has a value for имя"),
         ("took:* --by took --sort took", "took,count|1s,1|500ms,1|", ""),
         ("--step 1ms", "", "at most 11000 intervals"),
     ] {

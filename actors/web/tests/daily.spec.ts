@@ -124,6 +124,32 @@ test("records that have a value as one of their words are offered beside those t
   await expect(lines(page)).toHaveCount(2);
 });
 
+test("a word that no value equals is found within the values, unless the search is literal", async ({ page }) => {
+  const user = await arrive(page, nodes);
+  await user.enter("program: agent");
+  await expect(lines(page)).toHaveText([/puppet-agent/]);
+  await expect(region(page, "Rewrite")).toContainText("No value equals the word");
+  await user.enter("program:agent");
+  await expect(region(page, "Rewrite")).toContainText("from program:agent");
+  await user.click(link(page, "Search literally"));
+  await expect(page.getByText("No record matches")).toBeVisible();
+  await user.enter("program=agent");
+  await expect(page.getByText("No record matches")).toContainText("program=agent");
+});
+
+test("a wildcard in a name stands for the known names", async ({ page }) => {
+  const user = await arrive(page, nodes);
+  await user.enter("http.*: 503");
+  await expect(query(page)).toHaveValue("http_status:503");
+  await expect(region(page, "Rewrite")).toContainText("names in the newest records");
+});
+
+test("equal ends of Splunk's time range name one second", async ({ page }) => {
+  const user = await arrive(page, nodes);
+  await user.enter('tick earliest="12/14/2024:08:00:00" latest="12/14/2024:08:00:00"');
+  await expect(page.getByText("2024-12-14 08:00:00 to 2024-12-14 08:00:01")).toBeVisible();
+});
+
 test("Splunk's time range is applied, and its order does not outlive the search", async ({ page }) => {
   const user = await arrive(page, nodes);
   await user.enter("completed earliest=-1d@d | sort -none");

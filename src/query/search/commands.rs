@@ -47,12 +47,14 @@ pub enum Note {
     Earliest(String),
     Latest(String),
     TimeRange(String),
+    /// A name with a wildcard, which was replaced by the known names.
+    Names(String),
     Unsupported(String),
 }
 
 impl Note {
-    pub(super) fn is_of_time(&self) -> bool {
-        matches!(self, Self::Earliest(_) | Self::Latest(_) | Self::TimeRange(_))
+    pub(super) fn is_of_terms(&self) -> bool {
+        matches!(self, Self::Earliest(_) | Self::Latest(_) | Self::TimeRange(_) | Self::Names(_))
     }
 }
 
@@ -73,6 +75,7 @@ impl fmt::Display for Note {
             Self::Earliest(time) => write!(f, "for `earliest={time}`, set the time range"),
             Self::Latest(time) => write!(f, "for `latest={time}`, set the time range"),
             Self::TimeRange(name) => write!(f, "for `{name}`, set the time range"),
+            Self::Names(name) => write!(f, "`{name}` stands for only the known names"),
             Self::Unsupported(what) => write!(f, "`{what}` is not supported"),
         }
     }
@@ -170,6 +173,9 @@ pub(super) fn notes_of(command: &str, words: &[&str], earlier: &[Note]) -> Optio
             let condition = format!("{}{}", measure(name)?, test.replace("==", "="));
             Condition::parse(&condition, earlier_measures?.split(',')).is_some().then(|| vec![Note::Having(condition)])
         }
+        ("chart", [first, "over", rows, rest @ ..]) if matches!(rest, [] | ["by" | "BY", _]) => {
+            notes_of(command, &[&[first, "by", rows], &rest[rest.len() / 2..]].concat(), earlier)
+        }
         ("stats" | "chart" | "timechart", _) if !words.contains(&"over") => {
             let is_known = |(at, word): (usize, &&str)| {
                 let is_alias = measures[at.saturating_sub(1)..=at].iter().any(|word| word.eq_ignore_ascii_case("as"));
@@ -199,7 +205,7 @@ pub(super) fn notes_of(command: &str, words: &[&str], earlier: &[Note]) -> Optio
 fn distinct(names: &str, earlier: &[Note]) -> Option<Note> {
     let is_name =
         |word: &str| !["", "sortby", "_raw", "_time", MESSAGE].contains(&word) && word.parse::<u32>().is_err();
-    let is_first = earlier.iter().all(|note| note.is_of_time() || matches!(note, Note::Columns(_)));
+    let is_first = earlier.iter().all(|note| note.is_of_terms() || matches!(note, Note::Columns(_)));
     (is_first && names.split(',').all(is_name))
         .then(|| Note::Distinct(Vec::from_iter(names.split(',').map(unaliased)).join(",")))
 }

@@ -7,7 +7,7 @@ use millpond_base::words::script;
 
 use super::fold_case;
 use super::numbers::{self, is_in_number};
-use super::pairs::{any_element, own_part};
+use super::pairs::{any_element, is_token, own_part};
 
 /// A shorter run of letters and digits is not taken for a random ID.
 const RANDOM_BYTES_MIN: usize = 16;
@@ -46,11 +46,8 @@ pub(crate) fn fits(value: &str, parts: &[String]) -> bool {
 
 /// See [`ValueTest::Any`](super::ast::ValueTest::Any).
 pub(crate) fn any_passes(value: &str, name: &str, passes: &dyn Fn(&[&str]) -> bool) -> bool {
-    let is_plain = value.bytes().fold(true, |all, byte| {
-        all & (byte.is_ascii_alphanumeric() | (byte == b'-') | (byte == b'_') | (byte == b'/'))
-    });
     passes(&[value])
-        || !is_plain
+        || !is_token(value)
             && (any_element(value, "", &mut |readings| passes(readings))
                 || own_part(value).is_some_and(|own| passes(&[own]))
                 || numbers::any_in_value(value, name, &mut |number| passes(&[number])))

@@ -77,13 +77,19 @@ pub fn shown_value(line: &str, name: &str, key: Option<&str>) -> Option<String> 
 
 /// Returns false if [`shown_value`] leaves this key as it is in any line.
 pub fn may_be_misread(key: &str) -> bool {
-    let is_plain = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'/'));
     is_title(key)
-        || !is_plain
+        || !is_token(key)
             && (key.starts_with(ENDS_EMPTY_VALUE)
                 || is_cut_at_space(key)
                 || has_numbers(key)
                 || own_part(key).is_some())
+}
+
+/// Returns true for a value without punctuation that could join it to another. It has no branches, so it is vectorized.
+pub(super) fn is_token(value: &str) -> bool {
+    value
+        .bytes()
+        .fold(true, |all, byte| all & (byte.is_ascii_alphanumeric() | (byte == b'-') | (byte == b'_') | (byte == b'/')))
 }
 
 /// Returns true for what may be a grouped number or the start of a list, as in `1,250` and nginx's `0.5, 30.1`.

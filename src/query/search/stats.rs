@@ -342,7 +342,7 @@ impl StatsPlan {
 
     pub fn finish(mut self) -> StatsTable {
         let warning =
-            |name| format!("no record has a value for {name}; check its spelling, or extract it with `| regexp`");
+            |name| format!("no row has a value for {name}; check its spelling, or extract it with `| regexp`");
         let warnings = Vec::from_iter(self.unread_names().into_iter().map(warning));
         self.table.warnings.extend(warnings);
         let mut rows = Vec::from_iter(self.rows);

@@ -37,7 +37,8 @@ pub(super) fn routes(admission: QueryAdmission) -> Routes {
 async fn parse(_: QueryAdmission, request: Request) -> Result<Response, RequestError> {
     let params = RequestParams::from_request(request).await?;
     let text = params.get("q").unwrap_or("");
-    let rewrite = search::rewrite::rewrite(text)
+    let names = Vec::from_iter(params.get("names").unwrap_or("").split(','));
+    let rewrite = search::rewrite::rewrite_with_names(text, &names)
         .map(|it| json!({"search": it.search, "notes": it.notes, "doubtful": it.is_doubtful}));
     let terms = search::required_terms(text);
     let terms = if rewrite.is_some() { terms.unwrap_or_default() } else { terms? };

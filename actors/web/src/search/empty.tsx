@@ -8,10 +8,11 @@ import { useRequest } from "../ui/request";
 import { fetchNames } from "./complete";
 import { refined } from "./links";
 import { DEFAULT_RANGE, parseRange, present } from "./range";
-import { ShownSearch, WHOLE_VALUE, WITHIN_VALUE } from "./reading";
+import { readAsWord, ShownSearch, WHOLE_VALUE, WITHIN_VALUE } from "./reading";
 import { hasRecord, type SearchRequest } from "./records";
 import { withinValue } from "./refine";
 import { brief } from "./text";
+import { widened } from "./words";
 
 const WIDER = [
   ["24h", "Last 24 hours"],
@@ -54,6 +55,8 @@ async function diagnose(search: SearchRequest, terms: string[], signal: AbortSig
     if (terms.length > 1 && (await hasRecord(search, term, signal))) continue;
     const name = NAME.exec(term)?.[0];
     const isUnknown = name !== undefined && !(await hasRecord(search, `${name}:*`, signal));
+    const wider = isUnknown || address.value.literal ? undefined : await widened(search, terms, signal, at);
+    if (wider && !signal.aborted) return void readAsWord(search.text, wider.join(" "));
     const meant = isUnknown
       ? nearest(name, await fetchNames(terms.slice(0, at).join(" "), search.range, signal))
       : undefined;

@@ -4,7 +4,8 @@ import { createContext } from "preact";
 import { address, type Address, href, Link, replace } from "../address";
 import { searchRequest } from "../api";
 import { zone } from "../settings";
-import { formatRfc3339 } from "../time";
+import { formatRfc3339, SECOND } from "../time";
+import { fetchNames } from "./complete";
 import { UNGROUPED } from "./grouping";
 import { refined } from "./links";
 import { asLogql } from "./logql";
@@ -32,6 +33,8 @@ interface Note {
   earliest?: string;
   latest?: string;
   time_range?: string;
+  /** A name with a wildcard. */
+  names?: string;
   unsupported?: string;
 }
 
@@ -55,6 +58,10 @@ function rangeOf(earliest: string | undefined, latest: string | undefined, shown
   const ends = [earliest ?? formatRfc3339(shown.start, "utc"), latest ?? "now"];
   const typed = ends.map((end) => end.replace(/^(\d\d)\/(\d\d)\/(\d{4})[: ]/, "$3-$1-$2 ")).join(" to ");
   const range = parseRange(typed, present(), zone.value);
+  // Equal ends name one second. A single time is read as the middle of a range.
+  const around = !range && earliest === latest && parseRange(typed.split(" to ")[0] ?? "", present(), zone.value);
+  const middle = around && (around.start + around.end) / 2n;
+  if (middle) return formatRange({ start: middle, end: middle + SECOND });
   return range && (isRelative(typed) || latest === undefined ? typed : formatRange(range));
 }
 
@@ -73,7 +80,8 @@ function translate(
     earliest,
     latest,
   }: Note = Object.assign({}, ...notes);
-  const messages = notes.flatMap(({ unsupported, time_range }) => [
+  const messages = notes.flatMap(({ unsupported, time_range, names }) => [
+    ...(names ? [`“${names}” stands for the names in the newest records; older ones may have others.`] : []),
     ...(unsupported ? [`“${unsupported}” is not supported, and was left out.`] : []),
     ...(time_range ? [`This form of “${time_range}” is not supported; set the time range instead.`] : []),
   ]);
@@ -114,8 +122,14 @@ function translate(
 /** Replaces the search in the address if it needs a rewrite, and then returns undefined. */
 export async function read(search: SearchRequest, signal: AbortSignal): Promise<Reading | undefined> {
   const { text } = search;
-  const reading = await searchRequest<Reading>("parse", search, {}, signal);
+  let reading = await searchRequest<Reading>("parse", search, {}, signal);
   if (text === applied?.q) return { terms: reading.terms };
+  const wildcards = reading.rewrite?.notes.flatMap((note) => /^(.*?)\\?\*:$/.exec(note.unsupported ?? "")?.[1] ?? []);
+  if (wildcards?.length) {
+    const known = await fetchNames("", search.range, signal);
+    const names = known.filter((name) => wildcards.some((start) => asKey(name).startsWith(asKey(start)))).join();
+    reading = await searchRequest<Reading>("parse", search, { names }, signal);
+  }
   if (!reading.rewrite || reading.rewrite.doubtful || address.value.literal) return reading;
   // A pasted line can look like syntax.
   if (await hasRecord(search, phrase(text.trim()), signal).catch(() => false)) return reading;
@@ -125,6 +139,17 @@ export async function read(search: SearchRequest, signal: AbortSignal): Promise<
   applied = { q: change.q ?? "", before, messages };
   replace(href(change));
   return applied.q === text ? { terms: reading.terms } : undefined;
+}
+
+/** Replaces a search that has found nothing with the one that reads a value as Kibana does. */
+export function readAsWord(text: string, q: string) {
+  const { before, messages } = applied?.q === text ? applied : { before: { q: text }, messages: [] };
+  applied = {
+    q,
+    before,
+    messages: [...messages, "No value equals the word, so these are the values that contain it."],
+  };
+  replace(href(refined(q)));
 }
 
 /** Undoes what the commands of a rewritten search have set, because it would hide records of the next search. */

@@ -38,9 +38,13 @@ function valuesOf(term: string): { name: string; words: string[] } | undefined {
   return { name, words: parts.map((part) => part.slice(name.length + 1)) };
 }
 
-/** Returns the terms with which more records are found, because they have the first term's value as a word of theirs. */
-async function widened(search: SearchRequest, terms: string[], signal: AbortSignal): Promise<string[] | undefined> {
-  const at = terms.findIndex((term) => valuesOf(term));
+/** Returns the terms with which more records are found, because they have one term's value as a word of theirs. */
+export async function widened(
+  search: SearchRequest,
+  terms: string[],
+  signal: AbortSignal,
+  at = terms.findIndex((term) => valuesOf(term)),
+): Promise<string[] | undefined> {
   const { name, words } = valuesOf(terms[at] ?? "") ?? {};
   if (!words) return undefined;
   const wider = terms.with(at, `${name}:~"(?i)\\b(?:${words.join("|")})\\b"`);

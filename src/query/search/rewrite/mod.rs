@@ -51,21 +51,27 @@ pub fn doubtful_word(text: &str) -> Option<&str> {
 
 /// Returns `None` if the search needs no rewrite.
 pub fn rewrite(text: &str) -> Option<Rewrite> {
+    rewrite_with_names(text, &[])
+}
+
+/// Like [`rewrite`], and a name that ends in `*` stands for those of `names` that start like it.
+pub fn rewrite_with_names(text: &str, names: &[&str]) -> Option<Rewrite> {
     if text.len() > QUERY_TEXT_BYTES_MAX || starts_with_time(text) {
         return None;
     }
     let text = &with_spaced_commands(text);
-    (!is_sentence(text)).then(|| rewritten(text, false)).flatten().or_else(|| rewritten(text, true))
+    (!is_sentence(text)).then(|| rewritten(text, names, false)).flatten().or_else(|| rewritten(text, names, true))
 }
 
-fn rewritten(text: &str, is_doubtful: bool) -> Option<Rewrite> {
+fn rewritten(text: &str, names: &[&str], is_doubtful: bool) -> Option<Rewrite> {
     let is_splunk = text.starts_with("| ") && text.matches('|').count() == 1
         || text.split_whitespace().any(|word| word.starts_with("index=") || word.starts_with("sourcetype="));
     let binds_and = text.contains(" AND ") && first_word(text.trim_start().trim_start_matches("NOT "), 0).contains(':');
     let rest = text.strip_prefix("search ").filter(|rest| is_splunk || rest.contains(" OR ")).unwrap_or(text);
     let changes = text.len() - rest.len();
     let binds_or = text.contains([':', '=']) && ![" and ", " AND ", "&&"].iter().any(|and| text.contains(and));
-    let mut rewriter = Rewriter { rest, is_splunk, is_doubtful, binds_and, binds_or, changes, ..Rewriter::default() };
+    let mut rewriter =
+        Rewriter { rest, names, is_splunk, is_doubtful, binds_and, binds_or, changes, ..Rewriter::default() };
     let mut terms = vec![rewriter.sequence(None)];
     while let Some(command) = rewriter.command() {
         terms.push(rewriter.after_command(command));
@@ -147,6 +153,7 @@ fn negated(term: &str) -> String {
 #[derive(Default)]
 struct Rewriter<'a> {
     rest: &'a str,
+    names: &'a [&'a str],
     /// Whether any word after `|` is a command.
     is_splunk: bool,
     /// Whether `not` is an operator also where a sentence could have it.
@@ -203,7 +210,7 @@ impl<'a> Rewriter<'a> {
 
     /// Returns the terms that a command adds.
     fn after_command(&mut self, command: &str) -> String {
-        let has_all_records = self.notes.iter().all(Note::is_of_time);
+        let has_all_records = self.notes.iter().all(Note::is_of_terms);
         if ["search", "where"].contains(&command) && has_all_records {
             self.is_in_where = command == "where";
             self.binds_and = self.is_in_where;
@@ -222,7 +229,7 @@ impl<'a> Rewriter<'a> {
             self.length = Some(name.trim());
             return String::new();
         }
-        let is_of_records = self.notes.iter().all(|note| note.is_of_time() || matches!(note, Note::Stages(_)));
+        let is_of_records = self.notes.iter().all(|note| note.is_of_terms() || matches!(note, Note::Stages(_)));
         if let Some(stages) = is_of_records.then(|| stages_of(command, arguments)).flatten() {
             return self.note(Note::Stages(stages));
         }
@@ -260,9 +267,12 @@ impl<'a> Rewriter<'a> {
             Note::Having(_) => !is_cut && !bars_having,
             // Those choose and rank groups, not the rows of their intervals.
             Note::Head(_) | Note::Sort { .. } => !is_cut && !has_intervals,
-            Note::Stages(_) | Note::Earliest(_) | Note::Latest(_) | Note::TimeRange(_) | Note::Unsupported(_) => {
-                !is_cut
-            }
+            Note::Stages(_)
+            | Note::Earliest(_)
+            | Note::Latest(_)
+            | Note::TimeRange(_)
+            | Note::Names(_)
+            | Note::Unsupported(_) => !is_cut,
         });
         // These leave out the records that lack a name, which a command that was left out may have set.
         let terms = match notes.as_deref() {

@@ -1,5 +1,7 @@
 //! Rewrites the terms that have a name: comparisons, lists and ranges.
 
+use std::collections::BTreeSet;
+
 use millpond_base::label::{field_name, is_field_name_char};
 use millpond_base::limits::QUERY_DEPTH_MAX;
 
@@ -10,6 +12,8 @@ use crate::search::parser::{MESSAGE, first_word};
 
 /// A list repeats its name for each value, so a longer one is taken for text.
 const NAME_BYTES_MAX: usize = 256;
+/// Each name repeats the value.
+const WILDCARD_NAMES_MAX: usize = 64;
 /// A second number after a value is more likely a term of its own.
 const NUMBERS_MIN: usize = 3;
 
@@ -99,8 +103,26 @@ impl<'a> Rewriter<'a> {
         let has_wildcard = plain.ends_with('*');
         (has_wildcard || plain != name && !plain.contains(['*', '\\'])).then_some(())?;
         (self.rest, self.changes) = (rest.trim_start(), self.changes + 1);
-        let term = self.value(&plain, ":");
-        Some(if has_wildcard { self.note(Note::Unsupported(format!("{name}:"))) } else { term })
+        Some(if has_wildcard { self.any_name(name, &plain) } else { self.value(&plain, ":") })
+    }
+
+    /// Reads the value after a name that ends in `*`.
+    fn any_name(&mut self, written: &str, plain: &str) -> String {
+        let (start, prefix) = (self.rest, field_name(plain.trim_end_matches(['*', '\\'])).into_owned());
+        let fits = |name: &&str| name.len() <= NAME_BYTES_MAX && field_name(name).starts_with(&prefix);
+        let names =
+            BTreeSet::from_iter(self.names.iter().copied().filter(fits).map(|name| field_name(name).into_owned()));
+        if names.is_empty() || names.len() > WILDCARD_NAMES_MAX {
+            self.value(plain, ":");
+            return self.note(Note::Unsupported(format!("{written}:")));
+        }
+        let terms = names.iter().map(|name| {
+            self.rest = start;
+            self.value(name, ":")
+        });
+        let term = group(terms.collect(), " OR ");
+        self.note(Note::Names(written.to_owned()));
+        term
     }
 
     /// Reads `400 401 404`, with which Kibana finds any of the numbers.

@@ -167,9 +167,24 @@ fn statistics_have_the_groups_and_measures_that_splunk_gives_them() {
         ),
         (r#"a | rex "(?<=b)(?<c>d)""#, "a", vec![Note::Unsupported("| rex".to_owned())]),
         ("index=a | stats count | `b`", "index=a", vec![stats("count", ""), Note::Unsupported("| `b`".to_owned())]),
+        ("a | chart count over b by c", "a", vec![stats("count", "b,c")]),
         ("a b.* : c", "a", vec![Note::Unsupported("b.*:".to_owned())]),
     ] {
         assert_eq!(rewrite(text), Some(Rewrite { search: search.to_owned(), notes, is_doubtful: false }), "{text}");
+    }
+}
+
+#[test]
+fn a_wildcard_in_a_name_stands_for_the_known_names() {
+    let names = ["k8s.pod", "k8s_pod", "k8s_node", "k8sx", "host"];
+    for (text, search) in [
+        ("k8s.*: web", "(k8s_node:web OR k8s_pod:web)"),
+        (r#"a and not k8s\*:"b c""#, r#"a -(k8s_node:"b c" OR k8s_pod:"b c" OR k8sx:"b c")"#),
+        ("ho*:(a or b) | where n>1", "(host:a OR host:b) n:>1"),
+    ] {
+        let rewrite = rewrite_with_names(text, &names).unwrap();
+        assert!(matches!(rewrite.notes[..], [Note::Names(_)]), "{rewrite:?}");
+        assert_eq!(rewrite.search, search);
     }
 }
 
