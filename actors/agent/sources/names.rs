@@ -27,6 +27,10 @@ static RANDOM: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"(?-u)(?:/tmp([a-z0-9_]{8})|/tmp\.([a-zA-Z0-9]{10}))(?:[./]|$)").expect("a valid pattern")
 });
 
+/// The first group of a UUID. Without both a letter and a digit, it may be a word or the number of a host.
+static SHORT_ID: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"(?-u)[-_/]([0-9a-f]{8})(?:[./]|$)").expect("a valid pattern"));
+
 /// A number or a random word that follows a date or id, as in the logs of XXL-JOB and wandb.
 static AFTER_ID: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"(?-u)\*/(\d{3,})\.log|run-\*-([a-z0-9]{8})\b").expect("a valid pattern"));
@@ -124,6 +128,12 @@ pub(super) fn without_ids(path: &str) -> String {
             kept.replace_range(id.range(), "*");
         }
     }
+    let short_ids = SHORT_ID.captures_iter(&kept).filter_map(|found| found.get_group(1));
+    for id in Vec::from_iter(short_ids).into_iter().rev() {
+        if kept[id.range()].contains(char::is_alphabetic) && kept[id.range()].contains(char::is_numeric) {
+            kept.replace_range(id.range(), "*");
+        }
+    }
     for pod in Vec::from_iter(POD_SUFFIX.find_iter(&kept)).into_iter().rev() {
         let suffix = kept[pod.range()].trim_end_matches(['.', '_', '/']).len();
         kept.replace_range(pod.start() + 1..pod.start() + suffix, "*");
@@ -178,6 +188,7 @@ mod tests {
             ("/tmp/tmp7l90_kzj.log", "/tmp/tmp*.log"),
             ("/tmp/tmp.ePSciPemNa/out", "/tmp/tmp.*/out"),
             ("/job_3fa85f64.log", "/job_*.log"),
+            ("/w_1d69e440.log", "/w_*.log"),
             ("/2027-01-04T05_55_29_008Z-debug-0.log", "/*-debug-0.log"),
             ("/year=2026/month=12/day=24/a.log", "/*/a.log"),
             ("/worker-7d9f8b6c5d-x2k4p.log", "/worker-*.log"),
