@@ -14,6 +14,7 @@ use millpond_core::{limits, mutant};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use super::budget::Budget;
 use super::term::{Term, destination_name, stored_bytes};
 use super::{RetryPause, RuleFailure};
 use crate::runtime::env::receivers::{ReceiverError, ReceiverRequest};
@@ -31,6 +32,7 @@ pub(super) struct ReceiverGate {
     /// A tenant's further requests wait here, so that another tenant's request is the next to get a turn.
     turns: TenantSlots,
     not_before: Mutex<Instant>,
+    retries: Budget,
     /// Notified when a retry succeeds, so that the others need not wait for their budget.
     recovered: Notify,
 }
@@ -46,7 +48,7 @@ impl ReceiverGate {
         let of_all = if kind == ReceiverKind::Slack { 1 } else { 2 * of_tenant };
         let (requests, turns) = (Semaphore::new(of_all), TenantSlots::new(of_tenant));
         let (not_before, recovered) = (Mutex::new(Instant::now()), Notify::new());
-        let gate = Arc::new(Self { kind, requests, turns, not_before, recovered });
+        let gate = Arc::new(Self { kind, requests, turns, not_before, retries: Budget::default(), recovered });
         gates.insert(receiver.name.to_string(), Arc::clone(&gate));
         gate
     }
@@ -84,11 +86,11 @@ struct Retry {
 }
 
 impl Retry {
-    async fn wait(&self, term: &Term) {
+    async fn wait(&self) {
         tokio::select! {
             biased;
             () = self.gate.recovered.notified() => {}
-            () = term.retries.spend(&self.tenant, self.bytes) => {}
+            () = self.gate.retries.spend(&self.tenant, self.bytes) => {}
         }
     }
 }
@@ -106,7 +108,7 @@ pub(super) async fn run(term: Arc<Term>, id: String, destination: Destination, c
             Err(_) => {
                 sleep(pause.next()).await;
                 if let Some(retry) = &delivery.retry {
-                    retry.wait(&delivery.term).await;
+                    retry.wait().await;
                 }
             }
         }

@@ -240,11 +240,8 @@ impl Tasks {
 async fn retire(term: Arc<Term>, id: String) {
     let step = async || match term.stored_state(&id)? {
         Some(stored) if !stored.value.alerts.is_empty() => {
-            let (generation, ended) = (stored.value.generation, stored.value.ended(term.alerts.now()));
-            let rule = stored.value.rule.clone();
-            drop(stored);
-            term.pace(&rule, 0).await;
-            term.record(&rule, generation, ended).await
+            let state = stored.value;
+            term.record(&state.rule, state.generation, state.ended(term.alerts.now())).await
         }
         Some(stored) if stored.value.outbox.is_empty() => {
             term.commit::<RuleState>(&id, stored.version, stored.remove()).await

@@ -123,7 +123,6 @@ async fn catch_up(term: &Term, rule: &Arc<Rule>, now: i64) -> Result<(), RuleFai
             Err(failure) if failure.is_transient() => return Err(failure),
             recorded => outcome = recorded.and(outcome),
         }
-        term.pace(&rule.identity, 0).await;
     }
     term.alerts.statuses.with(id, |status| status.values = values);
     set_progress(term, rule, through);

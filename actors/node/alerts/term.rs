@@ -66,9 +66,7 @@ pub(super) struct Term {
     pub(super) gates: Mutex<BTreeMap<String, Arc<ReceiverGate>>>,
     /// One slot per rule, which keeps its evaluation and its deliveries from invalidating each other's changes.
     locks: TenantSlots,
-    changes: Budget,
-    /// Separate, so that a receiver that is down does not delay the notifications for the others.
-    pub(super) retries: Budget,
+    matches: Budget,
 }
 
 impl Term {
@@ -84,8 +82,7 @@ impl Term {
             history_slots: TenantSlots::new(limits::RULE_STATES_DECODED_MAX),
             gates,
             locks: TenantSlots::new(1),
-            changes: Budget::default(),
-            retries: Budget::default(),
+            matches: Budget::default(),
         }
     }
 
@@ -105,9 +102,12 @@ impl Term {
         Ok(state_in(&self.catalogue(), rule)?.value)
     }
 
-    /// Waits for a turn to change a rule's state, which gains `bytes`. Every change decodes, encodes and replicates all of it.
+    /// Waits for a match rule's turn to store `bytes` more. Every change decodes, encodes and replicates the whole state.
+    ///
+    /// Only match rules wait, because they then count more records in one notification. A metric rule would make up for every evaluation,
+    /// and a delivery that waited would let the notifications pile up until they are dropped.
     pub(super) async fn pace(&self, rule: &RuleIdentity, bytes: usize) {
-        self.changes.spend(&rule.tenant, stored_bytes(&self.catalogue(), &rule.id) + bytes).await;
+        self.matches.spend(&rule.tenant, stored_bytes(&self.catalogue(), &rule.id) + bytes).await;
     }
 
     /// Commits a change to an object, and waits until this node has applied it.
@@ -176,7 +176,6 @@ impl Term {
         };
         if stored_bytes(&self.catalogue(), &rule.id) > 0 {
             self.change(rule, (false, false), acknowledge).await?;
-            self.pace(rule, 0).await;
         }
         Ok(())
     }

@@ -114,7 +114,7 @@ pub const BACKTESTS_PER_TENANT_MAX: usize = 2;
 const _: () = assert!(RULES_MAX < CATALOGUE_OBJECTS_PER_KIND_MAX);
 const _: () = assert!(RULES_MAX * (RULE_ERROR_BYTES_MAX + 100) < super::MESSAGE_BYTES_MAX);
 const _: () = assert!(RULE_QUERIES_MAX < super::QUERIES_RUNNING_MAX);
-/// The rate at which a tenant's rules change large states, and that at which they repeat large notifications.
-pub const RULE_WORK_BYTES_PER_MS: usize = 256;
+/// The rate at which a tenant's match rules change large states, and that at which it repeats large requests to one receiver.
+pub const RULE_WORK_BYTES_PER_MS: usize = 128;
 /// A smaller change or notification takes less than a millisecond, and does not count.
 pub const RULE_WORK_FREE_BYTES: usize = 8 * KIB;
