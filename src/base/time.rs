@@ -17,7 +17,7 @@ pub use custom::TimeFormat;
 pub use formats::MONTHS;
 pub use formats::{TimestampDefaults, parse_epoch};
 pub use parsed::{DateOrder, ObservedDateOrders, ParsedTime};
-pub use zone::DefaultTimeZone;
+pub use zone::{DefaultTimeZone, spelled_zone};
 
 const NANOS: i64 = 1_000_000_000;
 const DAY: i64 = 86_400;

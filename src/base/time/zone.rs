@@ -68,6 +68,23 @@ pub(super) fn in_east_asia(meanings: &'static [i64]) -> &'static [i64] {
     if candidate_offsets(b"CST") == Some(meanings) { &[8 * HOUR, -6 * HOUR, -5 * HOUR] } else { meanings }
 }
 
+/// Returns the spelled-out name of a zone that starts the text after a timestamp, in the manner of Java and JavaScript.
+pub fn spelled_zone(text: &[u8]) -> Option<&str> {
+    #[rustfmt::skip]
+    const ENDINGS: [&str; 13] = [
+        "標準時", "标准时间", "夏時間", "夏令时间", "夏令時間", "표준시", "Normalzeit", "Sommerzeit", "Standard Time", "Daylight Time", "Summer Time",
+        "стандартное время", "летнее время",
+    ];
+    const BYTES_MAX: usize = 96;
+    let text = text[..text.len().min(BYTES_MAX)].utf8_chunks().next()?.valid().trim_start_matches([' ', '(', '[']);
+    let name = &text[..ENDINGS.iter().find_map(|ending| Some(text.find(ending)? + ending.len()))?];
+    // A level or punctuation shows that the message has begun.
+    let is_word = |word: &str| {
+        word.chars().all(|next| next.is_alphabetic() || ",-・".contains(next)) && !word.chars().all(char::is_uppercase)
+    };
+    name.split(' ').all(is_word).then_some(name)
+}
+
 /// The time zone for timestamps that have none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DefaultTimeZone(Option<TimeZone>);

@@ -58,7 +58,7 @@ pub use crate::legacy_encoding::{EncodingNotice, LegacyDecoder, LegacyEncoding};
 use crate::normalize::RawRecord;
 use millpond_base::limits::LINE_BYTES_MAX;
 use millpond_base::record::SharedText;
-use millpond_base::time::{ObservedDateOrders, ParsedTime, TimestampDefaults};
+use millpond_base::time::{ObservedDateOrders, ParsedTime, TimestampDefaults, spelled_zone};
 
 /// An ambiguous zone is looked for in this many lines at the start of a file.
 const ZONE_WITHIN_LINES: usize = 16;
@@ -144,10 +144,21 @@ pub struct LogReader {
     is_bare: bool,
     /// `None` for a request body, whose lines may come from many files.
     layout: Option<TimeLayout>,
-    /// An abbreviation in the first lines that the configured zone does not explain.
-    guessed_zone: Option<&'static str>,
+    /// The warning about a zone in the first lines whose offset is a guess.
+    guessed_zone: Option<String>,
     batches: Option<BatchReader>,
     ready: VecDeque<Result<RecordAtLine, ReadError>>,
+}
+
+fn zone_warning(defaults: &TimestampDefaults, line: &[u8]) -> Option<String> {
+    let spelled = || {
+        let line = line.strip_prefix(b"[").unwrap_or(line);
+        let name = spelled_zone(&line[defaults.parse_start(line)?.1..])?;
+        Some(format!("{name} is not a known time zone"))
+    };
+    let ambiguous = defaults.zone.unexplained_abbreviation(line, defaults.now);
+    let cause = ambiguous.map(|zone| format!("{zone} names several time zones")).or_else(spelled)?;
+    Some(format!("{cause}, so its offset is a guess; set the writer's zone with --timezone"))
 }
 
 impl LogReader {
@@ -289,9 +300,6 @@ impl LogReader {
     pub fn guesses(&self) -> Vec<String> {
         let of_text = (self.layout.as_ref().filter(|layout| layout.is_guessed()))
             .map(|_| "a date after some words is taken for the time, because most lines have one".to_owned());
-        let zone = (self.guessed_zone).map(|zone| {
-            format!("{zone} names several time zones, so its offset is a guess; set the writer's zone with --timezone")
-        });
         let word = (self.layout.as_ref().filter(|layout| layout.zones.is_guessed())).map(|_| {
             "only some timestamps are followed by what looks like a time zone; it counts unless the time fits the previous one without it".to_owned()
         });
@@ -300,7 +308,7 @@ impl LogReader {
         });
         of_text
             .into_iter()
-            .chain(zone)
+            .chain(self.guessed_zone.clone())
             .chain(word)
             .chain(rival)
             .chain(self.table.iter().flat_map(TableReader::guesses))
@@ -359,7 +367,7 @@ impl LogReader {
     fn read(&mut self, piece: RecordSlice) {
         let RecordSlice { line, bytes, is_truncated, form } = piece;
         if line <= ZONE_WITHIN_LINES && self.layout.is_some() && self.guessed_zone.is_none() {
-            self.guessed_zone = self.time_context.zone.unexplained_abbreviation(&bytes, self.time_context.now);
+            self.guessed_zone = zone_warning(&self.time_context, &bytes);
         }
         if !is_truncated
             && form == RecordDelimiting::Lines

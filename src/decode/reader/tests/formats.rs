@@ -386,11 +386,15 @@ fn an_object_only_quotes_its_date_if_it_is_a_payload_or_the_others_have_none() {
 }
 
 #[test]
-fn a_zone_with_several_meanings_is_named_unless_the_configured_one_explains_it() {
+fn a_zone_that_is_unknown_or_that_the_configured_one_does_not_explain_is_named() {
     for (zone, line, guesses) in [
         ("UTC", "2026-12-21 20:00:00.123 CST [42] LOG: x", 1),
         ("Asia/Shanghai", "2026-12-21 20:00:00.123 CST [42] LOG: x", 0),
         ("UTC", "2026-12-21 20:00:00 CET the CST job", 0),
+        ("UTC", "2026/12/21 10時32分42秒 米国東部標準時 ERROR x", 1),
+        ("UTC", "[2026-12-21 20:00:00 Mitteleuropäische Normalzeit] x", 1),
+        ("UTC", "2026/12/21 10時32分42秒 韓国標準時 ERROR x", 0),
+        ("UTC", "2026-12-21 20:00:00 INFO back on Standard Time", 0),
     ] {
         let defaults = TimestampDefaults::new(AT, zone.parse().unwrap());
         let mut reader = LogReader::of_file(InputFormat::Auto, defaults, LogFileOptions::default());
