@@ -214,6 +214,20 @@ fn an_xml_element_loses_its_nested_text_and_attributes_however_it_is_escaped() {
 }
 
 #[test]
+fn a_secret_is_found_among_the_escapes_of_java_and_perl() {
+    let redact = pipeline("{kind='redact', builtin=['email', 'token'], fields=['password', '密码']}");
+    for (line, expected) in [
+        (r"db.url=jdbc\:mysql\://bob\:Sec23retA@h/db", r"db.url=jdbc\:mysql\://bob\:#@h/db"),
+        (r"db.url=jdbc\:mysql\://h/db?password\=Sec23retA&a\=1", r"db.url=jdbc\:mysql\://h/db?password\=#&a\=1"),
+        (r#""\x{8bf7} zs\@example.com""#, r#""\x{8bf7} #""#),
+        (r#""\x{5bc6}\x{7801}" => 'Sec31retA', \x{ \x{110000}"#, r#""\x{5bc6}\x{7801}" => '#', \x{ \x{110000}"#),
+        ("[Map Entries] { [ 'password', 'Sec4retA' ] }", "[Map Entries] { [ 'password', '#' ] }"),
+    ] {
+        assert_eq!(redacted(&redact, line), expected);
+    }
+}
+
+#[test]
 fn a_long_line_of_unclosed_elements_is_kept() {
     let pipeline = pipeline(ALL);
     for piece in ["<pin>", "<pin ", "<pin/>", "&lt;pin><pin>"] {

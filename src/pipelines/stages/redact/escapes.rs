@@ -9,6 +9,7 @@ use super::values::end_of_quoted;
 const ESCAPE_BYTES: usize = br"\u0000".len();
 /// Each string that holds JSON doubles the backslashes of its escapes.
 const BACKSLASHES_MAX: usize = 8;
+const CODE_POINT_DIGITS_MAX: usize = 6;
 const NESTED_DOCUMENTS_MAX: usize = 4;
 
 type Detector<'a> = &'a dyn Fn(&[u8], &mut Vec<Range<usize>>);
@@ -37,11 +38,18 @@ pub(super) fn last_character(text: &[u8]) -> Option<(char, usize)> {
 }
 
 /// Returns the character whose JSON escape starts the text, and the length of that escape. Quotes, backslashes and control characters
-/// stay escaped, because they would change where a string ends.
+/// stay escaped, because they would change where a string ends. Java's properties also escape `:` and `=`, and Perl has `\@` and `\x{5bc6}`.
 pub(super) fn json_character(text: &[u8]) -> Option<(char, usize)> {
     let outer = text.iter().take(BACKSLASHES_MAX).take_while(|byte| **byte == b'\\').count().checked_sub(1)?;
-    let (character, length) =
-        if text[outer..].starts_with(br"\/") { ('/', 2) } else { first_character(&text[outer..])? };
+    let (character, length) = match &text[outer..] {
+        [_, own @ (b'/' | b':' | b'=' | b'@'), ..] => (char::from(*own), 2),
+        [_, b'x', b'{', rest @ ..] => {
+            let digits = &rest[..rest.iter().take(CODE_POINT_DIGITS_MAX + 1).position(|byte| *byte == b'}')?];
+            let number = u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
+            (char::from_u32(number)?, br"\x{}".len() + digits.len())
+        }
+        escape => first_character(escape)?,
+    };
     (!character.is_ascii_control() && !matches!(character, '"' | '\\')).then_some((character, outer + length))
 }
 
@@ -52,7 +60,7 @@ pub(super) fn has_json_character(text: &[u8]) -> bool {
 /// Returns the character outside ASCII whose escape starts the text, as in a URL or nginx's log, or else a [`json_character`].
 pub(super) fn escaped_character(text: &[u8]) -> Option<(char, usize)> {
     let mark: &[u8] = match text {
-        [b'\\', b'x', ..] => br"\x",
+        [b'\\', b'x', next, ..] if *next != b'{' => br"\x",
         [b'%', ..] => b"%",
         _ => return json_character(text),
     };

@@ -220,7 +220,7 @@ impl SecretPairs {
         // Python marks bytes with a `b`.
         let before = near_before(text, name.start);
         let outer = before.strip_suffix(b"b").unwrap_or(before).trim_ascii_end().strip_suffix(b"[");
-        let is_pair = matches!(outer.map(<[u8]>::trim_ascii_end), Some([.., b'[' | b',']))
+        let is_pair = matches!(outer.map(<[u8]>::trim_ascii_end), Some([.., b'[' | b'{' | b',']))
             && text.get(skip(text, skip(text, value.end, &QUOTES), &WHITESPACE)) == Some(&b']');
         let raw_headers =
             self.raw_headers.get_or_insert_with(|| memmem::find(text, RAW_HEADERS).or_else(|| host_header(text)));
