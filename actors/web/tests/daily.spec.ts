@@ -124,17 +124,25 @@ test("records that have a value as one of their words are offered beside those t
   await expect(lines(page)).toHaveCount(2);
 });
 
-test("a word that no value equals is found within the values, unless the search is literal", async ({ page }) => {
+test("records with the word in their value are listed below an empty result, and the search stays exact", async ({
+  page,
+}) => {
   const user = await arrive(page, nodes);
   await user.enter("program: agent");
+  await expect(region(page, "Near matches")).toContainText("do not match program:agent");
   await expect(lines(page)).toHaveText([/puppet-agent/]);
-  await expect(region(page, "Rewrite")).toContainText("No value equals the word");
-  await user.enter("program:agent");
-  await expect(region(page, "Rewrite")).toContainText("from program:agent");
-  await user.click(link(page, "Search literally"));
-  await expect(page.getByText("No record matches")).toBeVisible();
-  await user.enter("program=agent");
-  await expect(page.getByText("No record matches")).toContainText("program=agent");
+  await expect(query(page)).toHaveValue("program:agent");
+  await expectAccessible(page);
+  await user.click(link(page, "Search for them"));
+  await expect(region(page, "Near matches")).toBeHidden();
+  await expect(lines(page)).toHaveText([/puppet-agent/]);
+});
+
+test("a full-width colon that finds nothing is offered as a term", async ({ page }) => {
+  const user = await arrive(page, nodes);
+  await user.enter("route：/报表");
+  await user.click(link(page, "Use route:/报表"));
+  await expect(lines(page)).toHaveCount(10);
 });
 
 test("a wildcard in a name stands for the known names", async ({ page }) => {

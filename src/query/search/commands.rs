@@ -173,10 +173,10 @@ pub(super) fn notes_of(command: &str, words: &[&str], earlier: &[Note]) -> Optio
             let condition = format!("{}{}", measure(name)?, test.replace("==", "="));
             Condition::parse(&condition, earlier_measures?.split(',')).is_some().then(|| vec![Note::Having(condition)])
         }
-        ("chart", [first, "over", rows, rest @ ..]) if matches!(rest, [] | ["by" | "BY", _]) => {
-            notes_of(command, &[&[first, "by", rows], &rest[rest.len() / 2..]].concat(), earlier)
+        ("chart", _) if measures.iter().any(|word| word.eq_ignore_ascii_case("over")) => {
+            notes_of(command, &with_rows_as_group(measures, by)?, earlier)
         }
-        ("stats" | "chart" | "timechart", _) if !words.contains(&"over") => {
+        ("stats" | "chart" | "timechart", _) => {
             let is_known = |(at, word): (usize, &&str)| {
                 let is_alias = measures[at.saturating_sub(1)..=at].iter().any(|word| word.eq_ignore_ascii_case("as"));
                 let is_quoted = measures[..at].iter().map(|word| word.matches('"').count()).sum::<usize>() % 2 == 1;
@@ -199,6 +199,12 @@ pub(super) fn notes_of(command: &str, words: &[&str], earlier: &[Note]) -> Optio
         }
         _ => None,
     }
+}
+
+/// Turns `count over a` with `by b` into `count by a b`.
+fn with_rows_as_group<'w>(measures: &[&'w str], by: &[&'w str]) -> Option<Vec<&'w str>> {
+    let [measures @ .., over, rows] = measures else { return None };
+    over.eq_ignore_ascii_case("over").then(|| [measures, &["by", rows], by.get(1..).unwrap_or_default()].concat())
 }
 
 /// Reads `| dedup`, unless it has a count or an option, or an earlier command has changed the records or their order.

@@ -81,7 +81,11 @@ function translate(
     latest,
   }: Note = Object.assign({}, ...notes);
   const messages = notes.flatMap(({ unsupported, time_range, names }) => [
-    ...(names ? [`“${names}” stands for the names in the newest records; older ones may have others.`] : []),
+    ...(names
+      ? [
+          `“${names}” stands for the names in the newest records; older ones may have others. In a name, “.” equals “_”.`,
+        ]
+      : []),
     ...(unsupported ? [`“${unsupported}” is not supported, and was left out.`] : []),
     ...(time_range ? [`This form of “${time_range}” is not supported; set the time range instead.`] : []),
   ]);
@@ -126,7 +130,7 @@ export async function read(search: SearchRequest, signal: AbortSignal): Promise<
   if (text === applied?.q) return { terms: reading.terms };
   const wildcards = reading.rewrite?.notes.flatMap((note) => /^(.*?)\\?\*:$/.exec(note.unsupported ?? "")?.[1] ?? []);
   if (wildcards?.length) {
-    const known = await fetchNames("", search.range, signal);
+    const known = await fetchNames(reading.rewrite?.search ?? "", search.range, signal);
     const names = known.filter((name) => wildcards.some((start) => asKey(name).startsWith(asKey(start)))).join();
     reading = await searchRequest<Reading>("parse", search, { names }, signal);
   }
@@ -139,17 +143,6 @@ export async function read(search: SearchRequest, signal: AbortSignal): Promise<
   applied = { q: change.q ?? "", before, messages };
   replace(href(change));
   return applied.q === text ? { terms: reading.terms } : undefined;
-}
-
-/** Replaces a search that has found nothing with the one that reads a value as Kibana does. */
-export function readAsWord(text: string, q: string) {
-  const { before, messages } = applied?.q === text ? applied : { before: { q: text }, messages: [] };
-  applied = {
-    q,
-    before,
-    messages: [...messages, "No value equals the word, so these are the values that contain it."],
-  };
-  replace(href(refined(q)));
 }
 
 /** Undoes what the commands of a rewritten search have set, because it would hide records of the next search. */

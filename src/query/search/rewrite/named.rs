@@ -14,6 +14,7 @@ use crate::search::parser::{MESSAGE, first_word};
 const NAME_BYTES_MAX: usize = 256;
 /// Each name repeats the value.
 const WILDCARD_NAMES_MAX: usize = 64;
+const UNIX_TIME_DIGITS: usize = 10;
 /// A second number after a value is more likely a term of its own.
 const NUMBERS_MIN: usize = 3;
 
@@ -99,20 +100,24 @@ impl<'a> Rewriter<'a> {
             (name.strip_suffix(' ').filter(|name| name.ends_with(".*")).unwrap_or(name), &self.rest[name.len() + 1..]);
         let plain = [r"\ ", r"\/", r"\-"].iter().fold(name.to_owned(), |name, escape| name.replace(escape, "_"));
         let is_name = plain.chars().all(|next| next.is_alphanumeric() || r"_.@-*\".contains(next));
-        (is_name && plain.starts_with(char::is_alphabetic) && !self.ends_term(value.trim_start())).then_some(())?;
-        let has_wildcard = plain.ends_with('*');
+        let is_spaced_ending = plain.starts_with("*.") && value.starts_with(' ');
+        (is_name
+            && (plain.starts_with(char::is_alphabetic) || is_spaced_ending)
+            && !self.ends_term(value.trim_start()))
+        .then_some(())?;
+        let has_wildcard = plain.ends_with('*') || is_spaced_ending;
         (has_wildcard || plain != name && !plain.contains(['*', '\\'])).then_some(())?;
         (self.rest, self.changes) = (rest.trim_start(), self.changes + 1);
         Some(if has_wildcard { self.any_name(name, &plain) } else { self.value(&plain, ":") })
     }
 
-    /// Reads the value after a name that ends in `*`.
+    /// Reads the value after a name with a wildcard, which is supported only at its end.
     fn any_name(&mut self, written: &str, plain: &str) -> String {
         let (start, prefix) = (self.rest, field_name(plain.trim_end_matches(['*', '\\'])).into_owned());
         let fits = |name: &&str| name.len() <= NAME_BYTES_MAX && field_name(name).starts_with(&prefix);
         let names =
             BTreeSet::from_iter(self.names.iter().copied().filter(fits).map(|name| field_name(name).into_owned()));
-        if names.is_empty() || names.len() > WILDCARD_NAMES_MAX {
+        if plain.starts_with('*') || names.is_empty() || names.len() > WILDCARD_NAMES_MAX {
             self.value(plain, ":");
             return self.note(Note::Unsupported(format!("{written}:")));
         }
@@ -234,9 +239,10 @@ impl<'a> Rewriter<'a> {
             self.single_value(name, operator)
         };
         let written = &start[..start.len() - self.rest.len()];
+        let is_unix_time = written.len() == UNIX_TIME_DIGITS && written.bytes().all(|byte| byte.is_ascii_digit());
         let is_time = ["earliest", "latest"].contains(&name)
             && operator == "="
-            && (self.is_splunk || start.starts_with(['-', '+', '@', 'n', '"']) || written == "0")
+            && (self.is_splunk || start.starts_with(['-', '+', '@', 'n', '"']) || written == "0" || is_unix_time)
             || name == "@timestamp" && term.contains(['<', '>']);
         let time = || written.trim_matches('"').to_owned();
         match name {

@@ -168,6 +168,9 @@ fn statistics_have_the_groups_and_measures_that_splunk_gives_them() {
         (r#"a | rex "(?<=b)(?<c>d)""#, "a", vec![Note::Unsupported("| rex".to_owned())]),
         ("index=a | stats count | `b`", "index=a", vec![stats("count", ""), Note::Unsupported("| `b`".to_owned())]),
         ("a | chart count over b by c", "a", vec![stats("count", "b,c")]),
+        ("a | chart count, avg(d) OVER b", "a", vec![stats("count,avg(d)", "b")]),
+        ("a earliest=1799163007", "a", vec![Note::Earliest("1799163007".to_owned())]),
+        ("a *.pod: c", "a", vec![Note::Unsupported("*.pod:".to_owned())]),
         ("a b.* : c", "a", vec![Note::Unsupported("b.*:".to_owned())]),
     ] {
         assert_eq!(rewrite(text), Some(Rewrite { search: search.to_owned(), notes, is_doubtful: false }), "{text}");
