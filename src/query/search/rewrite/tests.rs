@@ -183,7 +183,7 @@ fn a_wildcard_in_a_name_stands_for_the_known_names() {
     for (text, search) in [
         ("k8s.*: web", "(k8s_node:web OR k8s_pod:web)"),
         (r#"a and not k8s\*:"b c""#, r#"a -(k8s_node:"b c" OR k8s_pod:"b c" OR k8sx:"b c")"#),
-        ("ho*:(a or b) | where n>1", "(host:a OR host:b) n:>1"),
+        ("ho*:(a or b) | where n>1", "(host:a OR host:b) n>1"),
     ] {
         let rewrite = rewrite_with_names(text, &names).unwrap();
         assert!(matches!(rewrite.notes[..], [Note::Names(_)]), "{rewrite:?}");
