@@ -150,6 +150,8 @@ test("a wildcard in a name stands for the known names", async ({ page }) => {
   await user.enter("http.*: 503");
   await expect(query(page)).toHaveValue("http_status:503");
   await expect(region(page, "Rewrite")).toContainText("names in the newest records");
+  await user.enter("http.*: 503 OR refused");
+  await expect(query(page)).toHaveValue("http_status:503 OR refused");
 });
 
 test("equal ends of Splunk's time range name one second", async ({ page }) => {

@@ -53,6 +53,13 @@ pub enum Note {
 }
 
 impl Note {
+    /// Marks an end of the time range as not supported.
+    pub(super) fn refuse_time(&mut self) {
+        if matches!(self, Self::Earliest(_) | Self::Latest(_)) {
+            *self = Self::TimeRange(if matches!(self, Self::Latest(_)) { "latest" } else { "earliest" }.to_owned());
+        }
+    }
+
     pub(super) fn is_of_terms(&self) -> bool {
         matches!(self, Self::Earliest(_) | Self::Latest(_) | Self::TimeRange(_) | Self::Names(_))
     }

@@ -15,6 +15,7 @@ import { phrase, withinValue } from "./refine";
 import { brief, truncate } from "./text";
 
 const INTERVALS_MAX = 60;
+const WILDCARD_NAME = /^([^*]+?)\\?\*:$/;
 export const WHOLE_VALUE = "A term compares the whole value; Kibana’s match of its words is not supported.";
 export const WITHIN_VALUE = "Find it within the value";
 
@@ -86,7 +87,11 @@ function translate(
           `“${names}” stands for the names in the newest records; older ones may have others. In a name, “.” equals “_”.`,
         ]
       : []),
-    ...(unsupported ? [`“${unsupported}” is not supported, and was left out.`] : []),
+    ...(unsupported
+      ? [
+          `“${unsupported}” ${WILDCARD_NAME.test(unsupported) ? "fits no name of the newest records, or too many" : "is not supported"}, and was left out.`,
+        ]
+      : []),
     ...(time_range ? [`This form of “${time_range}” is not supported; set the time range instead.`] : []),
   ]);
   const stages = notes.flatMap((note) => note.stages ?? []).join(" ");
@@ -101,7 +106,9 @@ function translate(
   const times = earliest || latest ? rangeOf(earliest, latest, range) : "";
   if (times) change.range = times;
   if (times === undefined)
-    messages.push("This form of “earliest” or “latest” is not supported; set the time range instead.");
+    messages.push(
+      "This form of “earliest” or “latest” is not supported, or the range is empty; set the time range instead.",
+    );
   if (columns) change.columns = asKey(columns);
   if (sort?.by === "_time") Object.assign(change, { rank: "", order: sort.ascending ? "oldest" : "newest" });
   else if (sort) Object.assign(change, { rank: stats ? "" : asKey(sort.by), ascending: sort.ascending ? "true" : "" });
@@ -123,17 +130,26 @@ function translate(
   return { change, messages: [...new Set(messages)] };
 }
 
+/** Returns the known names that start like a name with a wildcard. */
+async function namesFor(rewrite: NonNullable<Reading["rewrite"]>, shown: Range, signal: AbortSignal): Promise<string> {
+  const starts = rewrite.notes.flatMap((note) => WILDCARD_NAME.exec(note.unsupported ?? "")?.[1] ?? []);
+  if (starts.length === 0) return "";
+  const range = parseRange(translate(rewrite, shown).change.range ?? "", present(), zone.value) ?? shown;
+  // The other terms may narrow the search to older records, or be an alternative.
+  const known = await Promise.all([...new Set(["", rewrite.search])].map((terms) => fetchNames(terms, range, signal)));
+  return known
+    .flat()
+    .filter((name) => starts.some((start) => asKey(name).startsWith(asKey(start))))
+    .join();
+}
+
 /** Replaces the search in the address if it needs a rewrite, and then returns undefined. */
 export async function read(search: SearchRequest, signal: AbortSignal): Promise<Reading | undefined> {
   const { text } = search;
   let reading = await searchRequest<Reading>("parse", search, {}, signal);
   if (text === applied?.q) return { terms: reading.terms };
-  const wildcards = reading.rewrite?.notes.flatMap((note) => /^(.*?)\\?\*:$/.exec(note.unsupported ?? "")?.[1] ?? []);
-  if (wildcards?.length) {
-    const known = await fetchNames(reading.rewrite?.search ?? "", search.range, signal);
-    const names = known.filter((name) => wildcards.some((start) => asKey(name).startsWith(asKey(start)))).join();
-    reading = await searchRequest<Reading>("parse", search, { names }, signal);
-  }
+  const names = reading.rewrite && (await namesFor(reading.rewrite, search.range, signal));
+  if (names) reading = await searchRequest<Reading>("parse", search, { names }, signal);
   if (!reading.rewrite || reading.rewrite.doubtful || address.value.literal) return reading;
   // A pasted line can look like syntax.
   if (await hasRecord(search, phrase(text.trim()), signal).catch(() => false)) return reading;

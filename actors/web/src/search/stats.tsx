@@ -10,6 +10,7 @@ import { formatTime } from "../time";
 import { ErrorMessage } from "../ui/notice";
 import { useRequest } from "../ui/request";
 import { EXCEL_PREFIX, saveFile } from "./download";
+import { NothingFound } from "./empty";
 import { UNGROUPED } from "./grouping";
 import { limitOf, type ResultProps } from "./records";
 import { brief } from "./text";
@@ -116,6 +117,7 @@ export function Stats({ search }: ResultProps) {
             <button onClick={() => save("json")}>Save JSON</button>
           </div>
           <Rows table={value} />
+          {value.rows.length === 0 && measures === "count" && !having && <NothingFound />}
         </>
       )}
     </section>

@@ -6,6 +6,8 @@ mod named;
 #[cfg(test)]
 mod tests;
 
+use std::mem::discriminant;
+
 use millpond_base::label::field_name;
 use millpond_base::limits::{QUERY_DEPTH_MAX, QUERY_TEXT_BYTES_MAX};
 
@@ -183,7 +185,10 @@ impl<'a> Rewriter<'a> {
         term
     }
 
-    fn note(&mut self, note: Note) -> String {
+    fn note(&mut self, mut note: Note) -> String {
+        if self.notes.iter().any(|earlier| discriminant(earlier) == discriminant(&note) && *earlier != note) {
+            note.refuse_time();
+        }
         self.notes.push(note);
         self.changed(String::new())
     }
@@ -378,7 +383,12 @@ impl<'a> Rewriter<'a> {
 
     fn term(&mut self, name: Option<&str>) -> String {
         let (start, changes) = (self.rest, self.changes);
+        let known = self.notes.len();
         let term = if self.open < QUERY_DEPTH_MAX { self.nested(name) } else { None };
+        // A time range holds for the whole search, so it cannot be negated or belong to one alternative.
+        if term.is_some() {
+            self.notes[known..].iter_mut().for_each(Note::refuse_time);
+        }
         let term = term.unwrap_or_else(|| match name {
             Some(name) => {
                 let operator = OPERATORS.into_iter().find(|operator| self.rest.starts_with(operator));

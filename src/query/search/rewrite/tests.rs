@@ -170,6 +170,13 @@ fn statistics_have_the_groups_and_measures_that_splunk_gives_them() {
         ("a | chart count over b by c", "a", vec![stats("count", "b,c")]),
         ("a | chart count, avg(d) OVER b", "a", vec![stats("count,avg(d)", "b")]),
         ("a earliest=1799163007", "a", vec![Note::Earliest("1799163007".to_owned())]),
+        ("a NOT earliest=-3h", "a", vec![Note::TimeRange("earliest".to_owned())]),
+        ("(a latest=-3h) OR b", "a OR b", vec![Note::TimeRange("latest".to_owned())]),
+        (
+            "earliest=-3h earliest=-1h",
+            "",
+            vec![Note::Earliest("-3h".to_owned()), Note::TimeRange("earliest".to_owned())],
+        ),
         ("a *.pod: c", "a", vec![Note::Unsupported("*.pod:".to_owned())]),
         ("a b.* : c", "a", vec![Note::Unsupported("b.*:".to_owned())]),
     ] {
