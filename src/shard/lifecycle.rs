@@ -17,10 +17,14 @@
 //! For retention, the leader proposes the first offset to keep, and every replica hides the records below it. The files are deleted
 //! once the next seal writes a snapshot without them. The command is idempotent, so pending proposals are not tracked. Old
 //! idempotency keys are evicted the same way if they exceed their memory limit.
+//!
+//! A consumer group that is caught up moves past other topics' records only a moment after they arrive. An outage in that moment must not
+//! cost it its offset, so a drop that would overtake a group waits for it briefly.
 
 mod early_drops;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,6 +70,8 @@ pub trait SegmentLifecycleContext {
     /// Returns the shard's tiered bundles and the replica's other segments in offset order, including expired ones that the newest snapshot
     /// still lists.
     fn segments(&self) -> Vec<SegmentStatus>;
+    /// Returns how long to put off dropping these records, if a consumer group may be among them.
+    fn wait_for_groups(&self, records: Range<Offset>) -> Option<Duration>;
     /// Returns true if every node with a replica of the shard has disk space.
     fn has_disk_space(&self) -> bool;
     fn disk_room(&self) -> DiskRoom;
@@ -239,6 +245,8 @@ pub struct SegmentLifecycle {
     /// The shard's next offset when it last changed, and the uptime at that point. Used to detect an idle shard.
     last_growth: (Offset, Duration),
     force_trim: bool,
+    /// The shard's first offset, and the uptime since which this leader has put off dropping it for a consumer group.
+    postponed_drop: Option<(Offset, Duration)>,
     early_drops: EarlyDrops,
 }
 
@@ -252,6 +260,7 @@ impl SegmentLifecycle {
             compact_after: Duration::ZERO,
             last_growth: (Offset(0), Duration::ZERO),
             force_trim: false,
+            postponed_drop: None,
             early_drops: EarlyDrops::default(),
         }
     }
@@ -373,10 +382,16 @@ impl SegmentLifecycle {
         if let Some((segment, disks)) = &hidden {
             out.push(Effect::OfferOldest(self.early_drops.offer(segment, disks, context.uptime())));
         }
+        let postponed = self.postponed_drop.take();
         let Some(progress) = leader_progress(context) else { return };
-        let segments = context.segments();
+        let (segments, first) = (context.segments(), progress.first_offset);
         if let Some(below) = progress.expired_below(&self.options.retention, &segments, context.removal_time()) {
-            return out.push(Effect::ProposeDrop { below });
+            let since = postponed.filter(|(at, _)| *at == first).map_or(context.uptime(), |(_, since)| since);
+            let wait = context.wait_for_groups(first..below).filter(|_| context.has_disk_space());
+            self.postponed_drop = wait.map(|_| (first, since));
+            if wait.is_none_or(|wait| context.uptime() >= since + wait) {
+                return out.push(Effect::ProposeDrop { below });
+            }
         }
         // One segment at a time, so that no more is lost than the disk needs.
         if let Some((segment, disks)) = hidden.filter(|_| !progress.has_expired_files(&segments)) {

@@ -65,6 +65,26 @@ async fn a_stopped_group_resumes_a_quiet_topic_and_feed_after_retention_unless_i
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_caught_up_group_keeps_its_offset_although_other_records_expire_during_an_outage() {
+    let (mut world, listener) = start(SEAL_SOON, "[retention]\nage = '30s'\n").await;
+    let mut connection = listener.connect().await;
+    // The records are sealed and have expired well before the restarted node's first search.
+    let old = Message { timestamp: message("").timestamp - 25_000, ..message("other") };
+    connection.produce("busy", 0, &batch(None, &[old; 10])).await.unwrap().unwrap();
+    commit(&mut connection, TOPIC, 0).await;
+    world.cluster.node(1).kill().unwrap();
+    let has_expired = async || (message("").timestamp > old.timestamp + 30_000).then_some(()).ok_or_else(String::new);
+    wait_until("the records have expired", WAIT_TIMEOUT, has_expired).await;
+    world.start_node(1).await;
+    wait_until("retention has passed the offset", WAIT_TIMEOUT, async || {
+        let start = listener.connect().await.list_offset(TOPIC, 0, -2).await.unwrap();
+        if start == Ok(10) { Ok(()) } else { Err(format!("{start:?}")) }
+    })
+    .await;
+    assert_eq!(committed(&mut listener.connect().await, TOPIC).await, 10);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_expired_commit_is_renewed_after_a_feed_was_replaced_and_for_a_group_that_keeps_consuming() {
     let (world, listener) = start(SEAL_SOON, "[retention]\nage = '8s'\n").await;
     let (mut connection, node) = (listener.connect().await, world.url(1));

@@ -1,17 +1,18 @@
 //! `kafka/watcher`: follows the shards for all consumer groups, while its node leads the metadata group. It moves each group past the
-//! records that are not its messages before retention removes them, and counts the lag for the metrics.
+//! records that are not its messages before retention removes them, and counts the lag for the metrics. On every node, it tells retention
+//! where the groups are.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
 use millpond_api::kafka::Lag;
 use millpond_core::cluster::Catalogue;
-use millpond_core::id::{RaftIndex, ShardId};
+use millpond_core::id::{Offset, RaftIndex, ShardId};
 use millpond_core::kafka::groups::{GroupId, GroupOffsets, GroupPhase};
 use millpond_core::kafka::offset_base::OffsetBase;
 use millpond_core::kafka::topic::Feed;
 use millpond_core::limits;
+use millpond_core::retention::RetentionLimits;
 use tokio::time::{Instant, sleep};
 
 use super::coordinator::CoordinatorMessage;
@@ -22,8 +23,6 @@ use super::{KafkaHandle, SUPERVISOR, own_scope};
 use crate::runtime::env::ThreadPoolKind;
 use crate::runtime::supervision::ChildSpec;
 
-/// The searches within the time for which retention keeps a record.
-const SEARCHES_PER_RETENTION: u32 = 8;
 /// The tenants whose groups are searched at a time.
 const TENANTS_AT_ONCE: usize = 4;
 
@@ -47,19 +46,19 @@ pub(super) fn spec(kafka: &KafkaHandle) -> ChildSpec {
     ChildSpec::task(&address, kafka.context.env.knobs.isolated, move |_| run(kafka.clone()))
 }
 
-fn pause(kafka: &KafkaHandle) -> Duration {
-    let (retention, pauses) = (kafka.context.config().cluster.retention.limits(), limits::GROUP_QUIET_EVERY);
-    // A limit on the size does not tell how long that is.
-    let age = retention.age.into_iter().chain(retention.bytes.map(|_| *pauses.end())).min();
-    age.map_or(*pauses.end(), |age| (age / SEARCHES_PER_RETENTION).clamp(*pauses.start(), *pauses.end()))
-}
-
-/// Returns the groups by tenant, or none unless this node coordinates them.
-async fn stored_groups(kafka: &KafkaHandle, catalogue: Catalogue) -> Option<Vec<GroupOffsets>> {
-    (kafka.is_coordinator() && catalogue.list::<GroupOffsets>("").next().is_some()).then_some(())?;
+/// Returns the groups by tenant and the records at which they resume, if there are any.
+async fn stored_groups(
+    kafka: &KafkaHandle,
+    catalogue: Catalogue,
+) -> Option<(Vec<GroupOffsets>, BTreeSet<(ShardId, Offset)>)> {
+    catalogue.list::<GroupOffsets>("").next()?;
+    let base = OffsetBase::of(&catalogue).ok()?;
     let decode = move || {
         let names = catalogue.list::<GroupOffsets>("");
-        names.filter_map(|(name, ..)| Some(catalogue.get::<GroupOffsets>(name).ok()??.value)).collect()
+        let groups = Vec::from_iter(names.filter_map(|(name, ..)| Some(catalogue.get(name).ok()??.value)));
+        let positions = groups.iter().flat_map(|offsets| positions(&catalogue, offsets));
+        let records = positions.map(|(_, shard, position)| (shard, Offset(base.of_record(position)))).collect();
+        (groups, records)
     };
     kafka.context.env.compute(ThreadPoolKind::Work, decode).await
 }
@@ -74,9 +73,14 @@ async fn run(kafka: KafkaHandle) {
     let mut stable = BTreeSet::new();
     let (mut stops, mut backlogs, mut next_count) = (BTreeMap::new(), Backlogs::new(), Instant::now());
     loop {
-        sleep(pause(&kafka)).await;
+        let retention = kafka.context.config().cluster.retention.limits();
+        sleep(retention.group_search_pause()).await;
         let catalogue = kafka.context.state.cluster().current().catalogue().clone();
-        let groups = stored_groups(&kafka, catalogue.clone()).await.unwrap_or_default();
+        let is_needed = kafka.is_coordinator() || retention != RetentionLimits::default();
+        let stored = if is_needed { stored_groups(&kafka, catalogue.clone()).await } else { None };
+        let (groups, positions) = stored.unzip();
+        kafka.context.state.shards().set_group_positions(positions);
+        let groups = groups.filter(|_| kafka.is_coordinator()).unwrap_or_default();
         // New members must first have read their offsets.
         let before = std::mem::take(&mut stable);
         if !groups.is_empty() {

@@ -1,10 +1,14 @@
 //! The settings of a replica, which follow the node's configuration.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_core::compaction::CompactionPolicy;
 use millpond_core::config::Config;
+use millpond_core::id::{Offset, ShardId};
+use millpond_core::kafka::groups::GroupOffsets;
+use millpond_core::limits;
 use millpond_core::retention::{RetentionLimits, RetentionPolicy};
 
 use super::{compaction_policy, head_limits};
@@ -46,6 +50,14 @@ impl ReplicaSettings {
 
     pub fn removal_time(&self) -> i64 {
         self.context.removal_time()
+    }
+
+    /// Returns how long a consumer group may need to move past these records, if one may be among them.
+    pub fn wait_for_groups(&self, shard: ShardId, records: Range<Offset>) -> Option<Duration> {
+        let state = &self.context.state;
+        let has_groups = || state.cluster().current().catalogue().list::<GroupOffsets>("").next().is_some();
+        let wait = 2 * self.config.cluster.retention.limits().group_search_pause() + limits::GROUP_RETENTION_MARGIN;
+        state.shards().has_group_among(shard, records).unwrap_or_else(has_groups).then_some(wait)
     }
 
     /// Adopts a reloaded configuration or other retention limits. Returns false if nothing has changed.

@@ -49,7 +49,7 @@ pub const KAFKA_FRANZ_GO_PATIENCE: Duration = Duration::from_secs(18);
 /// and gives up after ten errors.
 pub const KAFKA_GO_TIMEOUT: (RangeInclusive<Duration>, Duration) =
     (Duration::from_millis(4_900)..=Duration::from_millis(4_999), Duration::from_secs(9));
-/// The number of topics that a node lists although it could not store them, and they have no records yet.
+/// The number of a tenant's topics that a node lists although it could not store them, and has not found their records.
 pub const KAFKA_TOPICS_UNSTORED_MAX: usize = 256;
 /// The least time that a Produce request gets, whatever its own timeout says.
 pub const KAFKA_PRODUCE_TIME_MIN: Duration = Duration::from_millis(500);
@@ -129,6 +129,10 @@ pub const GROUP_LAG_EVERY: Duration = Duration::from_secs(15);
 pub const GROUP_LAG_PAUSE_FACTOR: u32 = 10;
 /// The pause between two searches for the groups' quiet ranges. It is the shorter, the sooner retention may remove records.
 pub const GROUP_QUIET_EVERY: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(15);
+/// The number of such searches within the time for which retention keeps a record.
+pub const GROUP_SEARCHES_PER_RETENTION: u32 = 8;
+/// How much longer than two such pauses retention waits before it overtakes a group. It allows for an election, and for the search.
+pub const GROUP_RETENTION_MARGIN: Duration = Duration::from_secs(10);
 /// How long such a search takes for one tenant at most, and for a client that reads a group's offsets.
 pub const GROUP_QUIET_DEADLINE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(250));
 

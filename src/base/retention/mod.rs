@@ -43,6 +43,14 @@ impl RetentionLimits {
         }
     }
 
+    /// Returns the pause between two searches that move consumer groups past other topics' records.
+    pub fn group_search_pause(self) -> Duration {
+        let (shortest, longest) = limits::GROUP_QUIET_EVERY.into_inner();
+        // A limit on the size does not tell how long a record stays.
+        let age = self.age.into_iter().chain(self.bytes.map(|_| longest)).min();
+        age.map_or(longest, |age| (age / limits::GROUP_SEARCHES_PER_RETENTION).clamp(shortest, longest))
+    }
+
     /// Returns the policy of one of this many shards.
     pub fn policy(self, shards: u32) -> RetentionPolicy {
         let shard_bytes = self.bytes.map(|bytes| bytes / u64::from(shards.max(1)));

@@ -19,6 +19,7 @@ struct FakeContext {
     progress: ReplicaProgress,
     slowest_follower: Option<RaftIndex>,
     segments: Vec<SegmentStatus>,
+    group: Option<Offset>,
     disk_space: bool,
     disk_room: DiskRoom,
     memory_pressure: bool,
@@ -46,6 +47,9 @@ impl SegmentLifecycleContext for FakeContext {
     }
     fn segments(&self) -> Vec<SegmentStatus> {
         self.segments.clone()
+    }
+    fn wait_for_groups(&self, records: Range<Offset>) -> Option<Duration> {
+        records.contains(&self.group?).then_some(Duration::from_secs(10))
     }
     fn disk_room(&self) -> DiskRoom {
         self.disk_room.clone()
@@ -108,6 +112,7 @@ impl Fixture {
             progress,
             slowest_follower: Some(RaftIndex(3)),
             segments: Vec::new(),
+            group: None,
             disk_space: true,
             disk_room: DiskRoom::Enough,
             memory_pressure: false,
@@ -438,6 +443,28 @@ fn expired_segments_are_dropped_and_then_deleted_by_a_seal() {
     assert_eq!(fixture.step(RETENTION_CHECK), proposal(None));
     fixture.context.progress.unsealed_since = Some(0);
     assert_eq!(fixture.step(RETENTION_CHECK), [], "the unsealed record will trigger a seal");
+}
+
+#[test]
+fn a_drop_waits_for_a_group_until_it_moves_or_a_disk_is_full_or_the_leader_has_waited_long_enough() {
+    let mut fixture = Fixture::with_segments();
+    fixture.context.seconds = 1_001;
+    for (second, group, is_leader, disk_space, drops) in [
+        (0, 5, true, true, false),
+        (9, 5, false, true, false),
+        (10, 5, true, true, false),
+        (19, 5, true, true, false),
+        (20, 5, true, true, true),
+        (21, 20, true, true, true),
+        (22, 19, true, true, false),
+        (23, 19, true, false, true),
+    ] {
+        let context = &mut fixture.context;
+        (context.uptime, context.group) = (Duration::from_secs(second), Some(Offset(group)));
+        (context.progress.is_leader, context.disk_space) = (is_leader, disk_space);
+        let expected = Vec::from_iter(drops.then_some(Effect::ProposeDrop { below: Offset(20) }));
+        assert_eq!(fixture.step(RETENTION_CHECK), expected, "{second}");
+    }
 }
 
 #[test]

@@ -1,13 +1,14 @@
 //! The status of each shard on this node: the address and state of the local replica, and the current leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use millpond_api::replicas::ReplicaStatus;
 use millpond_core::consensus::RaftRole;
-use millpond_core::id::{NodeId, ShardId};
+use millpond_core::id::{NodeId, Offset, ShardId};
 use millpond_core::limits;
 use millpond_core::retention::RetainedData;
 use millpond_core::routing::ShardFamily;
@@ -57,6 +58,8 @@ pub struct ShardTable {
     stored_count: AtomicU32,
     /// What shards retain, according to their leaders.
     retained: watch::Sender<BTreeMap<ShardId, RetainedData>>,
+    /// Where the consumer groups resume, once this node has looked.
+    group_positions: watch::Sender<Option<BTreeSet<(ShardId, Offset)>>>,
     metadata: watch::Sender<ShardStatus>,
     announcements: watch::Sender<u64>,
 }
@@ -71,6 +74,7 @@ impl ShardTable {
             count: watch::Sender::default(),
             stored_count: AtomicU32::new(0),
             retained: watch::Sender::default(),
+            group_positions: watch::Sender::default(),
             metadata: watch::Sender::new(ShardStatus::unknown(ShardId::METADATA, tree)),
             announcements: watch::Sender::default(),
         };
@@ -127,6 +131,17 @@ impl ShardTable {
         let (others, reported) =
             (self.family(shard).members().filter(|member| *member != shard), self.retained.borrow());
         others.filter_map(|other| reported.get(&other).copied()).collect()
+    }
+
+    pub fn set_group_positions(&self, positions: Option<BTreeSet<(ShardId, Offset)>>) {
+        self.group_positions.send_replace(positions);
+    }
+
+    /// Returns whether a consumer group resumes at one of these records, if that is known.
+    pub fn has_group_among(&self, shard: ShardId, records: Range<Offset>) -> Option<bool> {
+        let positions = self.group_positions.borrow();
+        let next = positions.as_ref()?.range((shard, records.start)..).next();
+        Some(next.is_some_and(|next| *next < (shard, records.end)))
     }
 
     fn cells(&self) -> impl Iterator<Item = &watch::Sender<ShardStatus>> {

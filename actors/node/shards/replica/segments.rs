@@ -4,6 +4,7 @@
 //! [`SegmentLifecycle`]: millpond_core::shard::lifecycle::SegmentLifecycle
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -84,6 +85,10 @@ impl SegmentLifecycleContext for LifecycleReplicaContext<'_> {
 
     fn segments(&self) -> Vec<SegmentStatus> {
         self.state_machine.map_or_else(Vec::new, StateMachine::segment_statuses)
+    }
+
+    fn wait_for_groups(&self, records: Range<Offset>) -> Option<Duration> {
+        self.arguments.settings.wait_for_groups(self.arguments.group.shard, records)
     }
 
     fn has_disk_space(&self) -> bool {
