@@ -6,7 +6,7 @@
 //!   0 u8  magic and version, 0xB1
 //!   1 u8  tag (kind): 1 batch, 2 seal, 3 drop, 4 forget, 5 batch that may be stored partially, 6 like 5 with stream limits,
 //!         7 claims, 8 like 6 with raised stream limits, 9 fence, 10 tier, 11 like 1 and 12 like 8 with empty sub-batches,
-//!         13 like 12 with sequences
+//!         13 like 12 with sequences, 14 admissions
 //!   2 u16 zero
 //!   4 u32 crc32c of bytes 0..4 and 16.., which is everything except the stamp
 //!   8 u64 stamp: shard time in milliseconds since the Unix epoch; 0 until the leader sets it
@@ -18,12 +18,14 @@
 //!   0 u128 key   16 u64 hash of the request body   24 u32 part   28 u32 length   32 the batch (block kind 0)
 //! ```
 //!
-//! The highest bit of the part is set if the records come from a backup. With tags 6, 8, 12 and 13, a u32 follows the length: the tenant's stream limit
+//! The highest bit of the part is set if the records come from a backup. With tags 6, 8 and 12 to 14, a u32 follows the length: the tenant's stream limit
 //! in this shard plus 1, or 0 to use the shard's default limit. With tag 6 it is capped at `STREAMS_PER_TENANT_MAX`, as in older builds.
 //!
 //! With tag 13, a [`SubBatchSequence`] follows the limit: the u128 producer, then `requires` and `reaches` as u32s, with all bits set for none.
 //!
 //! An empty sub-batch is a part whose records were all dropped by a pipeline. It stores only its key. With tags below 11 it is malformed.
+//!
+//! Admissions are laid out like a batch with tag 12. Only the streams of their batches are read.
 //!
 //! Claims are laid out like a batch with tag 1. Each has a u32 family size in place of the records, and zero as its body hash and part.
 //!
@@ -68,7 +70,8 @@ const TIER: u8 = 10;
 const BATCH_WITH_EMPTY: u8 = 11;
 const BATCH_PARTIAL_WITH_EMPTY: u8 = 12;
 const BATCH_SEQUENCED: u8 = 13;
-const KINDS: RangeInclusive<u8> = BATCH..=BATCH_SEQUENCED;
+const ADMIT: u8 = 14;
+const KINDS: RangeInclusive<u8> = BATCH..=ADMIT;
 const TIER_ENCODING: u8 = 1;
 const HEADER_BYTES: usize = 16;
 const SUB_HEADER_BYTES: usize = 32;
@@ -87,7 +90,7 @@ const CLAIMS_WAL_VERSION: u32 = 4;
 const TIERING_WAL_VERSION: u32 = 5;
 /// The WAL format version that tags 11 and 12 need.
 const EMPTY_PARTS_WAL_VERSION: u32 = 6;
-/// The WAL format version that supports every kind of shard command.
+/// The WAL format version that the later tags need. A build that reads it stops on a tag that it does not know.
 const ALL_TAGS_WAL_VERSION: u32 = 7;
 
 /// A batch of one ingest request's records for one shard. A Raft entry can hold several.
@@ -172,6 +175,13 @@ pub enum Command {
         stamp: u64,
         claims: Vec<SubBatch>,
     },
+    /// Admits all streams of each sub-batch or refuses it, and stores only its key. As the first part of a request, it keeps the stream
+    /// limit from storing some of the request's records without the others. Needs `ClusterVersion::RECOVERY`.
+    Admit {
+        /// The leader's clock when it proposed the command, in milliseconds since the Unix epoch.
+        stamp: u64,
+        subs: Vec<SubBatch>,
+    },
     /// Makes later reads wait until their node has applied an entry of the metadata group. With index 0, it only reports its place in the
     /// Raft log. Needs `ClusterVersion::TIERING`.
     Fence {
@@ -222,6 +232,11 @@ impl Command {
     /// Like [`Command::encode_batch`], for the results of [`SubBatch::claim`].
     pub fn encode_claims(claims: &[SubBatch]) -> Bytes {
         Self::encode_subs(CLAIM, claims)
+    }
+
+    /// Like [`Command::encode_batch`], for a [`Command::Admit`].
+    pub fn encode_admissions(subs: &[SubBatch]) -> Bytes {
+        Self::encode_subs(ADMIT, subs)
     }
 
     fn encode_subs(kind: u8, subs: &[SubBatch]) -> Bytes {
@@ -375,6 +390,9 @@ impl Command {
                 let allow_partial = !matches!(kind, BATCH | BATCH_WITH_EMPTY);
                 Ok(Self::Batch { stamp, subs, allow_partial, allow_empty: kind >= BATCH_WITH_EMPTY })
             }
+            (ADMIT, [0, 0]) => {
+                Ok(Self::Admit { stamp, subs: decode_subs(ADMIT, payload).ok_or(malformed("streams"))? })
+            }
             (CLAIM, [0, 0]) => {
                 Ok(Self::Claim { stamp, claims: decode_subs(CLAIM, payload).ok_or(malformed("claims"))? })
             }
@@ -436,11 +454,11 @@ fn has_empty(subs: &[SubBatch]) -> bool {
 }
 
 const fn is_batch(kind: u8) -> bool {
-    matches!(kind, BATCH | BATCH_PARTIAL | BATCH_WITH_EMPTY) || has_limits(kind)
+    matches!(kind, BATCH | BATCH_PARTIAL | BATCH_WITH_EMPTY) || has_limits(kind) && kind != ADMIT
 }
 
 const fn has_limits(kind: u8) -> bool {
-    matches!(kind, BATCH_WITH_LIMITS | BATCH_WITH_RAISED_LIMITS | BATCH_PARTIAL_WITH_EMPTY | BATCH_SEQUENCED)
+    matches!(kind, BATCH_WITH_LIMITS | BATCH_WITH_RAISED_LIMITS | BATCH_PARTIAL_WITH_EMPTY | BATCH_SEQUENCED | ADMIT)
 }
 
 /// Returns the size of a sub-batch header.

@@ -287,6 +287,11 @@ impl Shard {
                 };
                 ShardApplyResult::Batch(subs.iter().map(apply).collect())
             }
+            Command::Admit { stamp, subs } => {
+                self.advance_time(stamp);
+                let apply = |sub: &SubBatch| SubBatchResult { key: sub.key, part: sub.part, outcome: self.admit(sub) };
+                ShardApplyResult::Batch(subs.iter().map(apply).collect())
+            }
             Command::Claim { stamp, claims } => {
                 self.advance_time(stamp);
                 ShardApplyResult::Batch(claims.iter().map(|claim| self.apply_claim(claim)).collect())
@@ -379,8 +384,7 @@ impl Shard {
             return SubBatchOutcome::Stored { first: self.next_offset, rows: 0 };
         }
         let Ok(l0) = EncodedBatch::open(sub.batch.clone()) else { return SubBatchOutcome::Malformed };
-        let streams_per_tenant = sub.streams_max.map_or(self.options.streams_per_tenant, |most| most as usize);
-        let options = ShardOptions { streams_per_tenant, ..self.options };
+        let options = self.options_for(sub);
         if sub.restored || self.streams.admit(l0.streams(), self.time, &options) {
             let (first, rows) = self.store(index, sub, l0, 0);
             return SubBatchOutcome::Stored { first, rows };
@@ -393,6 +397,27 @@ impl Shard {
         let refused = RefusedStreams::of(&l0, &kept, &keep);
         let (first, rows) = self.store(index, sub, kept, PARTIAL_FLAG);
         SubBatchOutcome::StoredInPart { first, rows, refused }
+    }
+
+    fn options_for(&self, sub: &SubBatch) -> ShardOptions {
+        let streams_per_tenant = sub.streams_max.map_or(self.options.streams_per_tenant, |most| most as usize);
+        ShardOptions { streams_per_tenant, ..self.options }
+    }
+
+    /// Applies a sub-batch of [`Command::Admit`].
+    fn admit(&mut self, sub: &SubBatch) -> SubBatchOutcome {
+        if !sub.batch.is_empty() && self.keys.get(sub.key, sub.part).is_none() {
+            let Ok(l0) = EncodedBatch::open(sub.batch.clone()) else { return SubBatchOutcome::Malformed };
+            let (streams, options) = (l0.streams(), self.options_for(sub));
+            // Known streams go on although the limit was lowered.
+            if !self.streams.admit(streams, self.time, &options)
+                && self.streams.admit_each(streams, self.time, &options).contains(&false)
+            {
+                self.unsealed_claims += 1;
+                return SubBatchOutcome::TooManyStreams;
+            }
+        }
+        self.check_and_store(self.applied.index, &SubBatch { batch: Bytes::new(), ..sub.clone() }, false, true)
     }
 
     /// Adds a batch's records to the in-memory head and remembers its idempotency key. Returns the first offset and the number of records.

@@ -133,6 +133,8 @@ struct PendingIngestRequest {
     was_duplicate: bool,
     /// Whether valid records are stored even when other records are rejected.
     allow_partial: bool,
+    /// See [`EncodedIngestRequest::is_whole`].
+    is_whole: bool,
     shards: BTreeSet<ShardId>,
     first_offset: Option<Offset>,
     failure: Option<IngestStatus>,
@@ -179,6 +181,7 @@ impl IngestDispatcher {
             is_keyed_by_body: false,
             was_duplicate: false,
             allow_partial,
+            is_whole: false,
             shards: BTreeSet::new(),
             first_offset: None,
             failure: None,
@@ -237,6 +240,7 @@ impl IngestDispatcher {
         open.refusals = prepared.refusals;
         open.items = prepared.items;
         open.is_keyed_by_body = prepared.is_keyed_by_body;
+        open.is_whole = prepared.is_whole;
         self.enqueue(context, request, prepared.parts, false);
     }
 
@@ -251,12 +255,13 @@ impl IngestDispatcher {
         let Some(open) = self.requests.get_mut(&request) else { return };
         open.waiting = parts.len();
         open.shards = parts.iter().map(|(shard, _)| *shard).collect();
-        let shards = open.shards.clone();
+        let (shards, is_whole) = (open.shards.clone(), open.is_whole);
         for (shard, part) in parts {
             let sequence = self.next_id();
             // If the batch has a stream limit, use the Raft command that can reject individual streams, because only it carries that
             // limit. Every cluster version with tenant limits supports that command.
-            let allow_partial = part.streams_max.is_some();
+            let allow_partial = part.streams_max.is_some() || is_whole;
+            let is_admission = is_whole && part.part == 0;
             self.queues.entry(shard).or_default().put(QueuedShardBatch {
                 sequence,
                 request,
@@ -264,6 +269,7 @@ impl IngestDispatcher {
                 allow_partial,
                 is_resent: false,
                 is_claim,
+                is_admission,
             });
         }
         if shards.is_empty() {
@@ -376,7 +382,9 @@ impl IngestDispatcher {
                 self.effects.push(Effect::Duplicate);
                 let open = self.requests.get_mut(&request)?;
                 open.was_duplicate |= !carried.is_resent;
-                open.over_stream_limit.on_earlier_attempt |= matches!(outcome, SubBatchOutcome::KnownInPart { .. });
+                // Under a lowered limit, a part counts as stored in part although all its streams were admitted.
+                open.over_stream_limit.on_earlier_attempt |=
+                    matches!(outcome, SubBatchOutcome::KnownInPart { .. }) && !open.is_whole;
                 open.failure_if_incomplete()
             }
             SubBatchOutcome::Gap => match self.requests.get(&request)?.resend_after_gap(shard, carried.clone()) {

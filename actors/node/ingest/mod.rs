@@ -57,8 +57,8 @@ impl IngestSubmission {
     /// Returns true if valid records are stored even when other records are rejected.
     pub fn allows_partial(&self) -> bool {
         match &self.content {
-            // Producers do not resend a refused batch, and a decoded one has many streams.
-            SubmissionContent::Kafka { batch, .. } => batch.format != TopicFormat::Raw,
+            // The Collector drops a refused batch, which has the records of many services. Beats send theirs again.
+            SubmissionContent::Kafka { batch, .. } => batch.format == TopicFormat::Otlp,
             SubmissionContent::Client { partial, .. } => *partial,
             SubmissionContent::Restored { .. } => false,
         }
@@ -112,7 +112,7 @@ pub enum SubmissionContent {
         /// The shard for the Kafka messages among them, if they keep their partition.
         shard: Option<ShardId>,
     },
-    /// The messages of a Kafka producer's batch. They are stored or rejected together, unless they are decoded and some exceed the
+    /// The messages of a Kafka producer's batch. They are stored or rejected together, unless they are OTLP and some exceed the
     /// stream limit.
     Kafka { tenant: Arc<str>, batch: KafkaBatch },
 }

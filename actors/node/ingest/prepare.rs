@@ -18,8 +18,8 @@ mod kafka;
 mod pipeline;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ use millpond_core::protocol::{
     BulkItem, DECODING_VERSION, DecodeOptions, DecodedRequest, ProtocolError, RecordRejections, RecordWithDedupKey,
     RequestBodyFormat, TimestampBounds, decode, decompress_body,
 };
-use millpond_core::record::{Record, StreamRecords};
+use millpond_core::record::{Record, SharedText, StreamRecords};
 use millpond_core::routing::{
     IdempotencyKeyInputs, RequestIdempotencyKey, RequestPart, ShardFamily, ShardRoutingStrategy, may_be_split,
     record_cost, split, split_for_shard,
@@ -67,6 +67,9 @@ pub struct EncodedIngestRequest {
     pub items: BulkItemOutcomes,
     /// Whether the client sent no idempotency key and one was derived from the body, so that an identical request counts as a retry.
     pub is_keyed_by_body: bool,
+    /// Whether one stream over the limit refuses all records, because their sender repeats them as a new request. The request then has
+    /// one shard, and its first part is an admission.
+    pub is_whole: bool,
     /// `None` unless a pipeline ran.
     pub piped: Option<Box<PipelineCounts>>,
 }
@@ -155,7 +158,7 @@ impl SplitIngestRequest {
             let family =
                 ShardFamily { size: sizes.get(&(family.first, key)).copied().unwrap_or(family.size), ..family };
             let (key, parts) = family.divide(parts, &tenant, key, rules.strategy, rules.part_bytes_max);
-            let count = parts.len();
+            let (count, mut labels) = (parts.len(), BTreeSet::new());
             for RequestPart { shard, part, mut streams } in parts {
                 let (streams, batch) = match &pipeline {
                     Some((pipeline, bounds)) => {
@@ -178,8 +181,17 @@ impl SplitIngestRequest {
                     reaches: whole.reaches.filter(|_| part as usize + 1 == count),
                     ..whole
                 });
-                let streams_max = rules.streams_max;
+                let (part, streams_max) = (part + u32::from(request.is_whole), rules.streams_max);
                 request.parts.push((shard, SubBatch { key, body, part, restored, streams_max, batch, sequence }));
+                if request.is_whole {
+                    labels.extend(streams.into_iter().map(|stream| stream.labels));
+                }
+            }
+            if request.is_whole {
+                let (batch, streams_max) =
+                    (encode_admission(&tenant, labels, rules.part_bytes_max)?, rules.streams_max);
+                let admission = SubBatch { key, body, part: 0, restored, streams_max, batch, sequence: None };
+                request.parts.insert(0, (family.first, admission));
             }
         }
         Ok(request.shrink_reservation())
@@ -188,6 +200,17 @@ impl SplitIngestRequest {
 
 fn encode_batch(tenant: &str, streams: &[StreamRecords]) -> Bytes {
     if streams.is_empty() { Bytes::new() } else { ENCODER.with_borrow_mut(|encoder| encoder.encode(tenant, streams)) }
+}
+
+/// Returns a batch with these streams.
+fn encode_admission(tenant: &str, labels: BTreeSet<Labels>, bytes_max: usize) -> Result<Bytes, ProtocolError> {
+    let record = Record { timestamp: 0, line: SharedText::from_static(""), metadata: Vec::new() };
+    let streams = labels.into_iter().map(|labels| StreamRecords { labels, records: vec![record.clone()] });
+    match &split_for_shard(streams.collect(), ShardId(0), bytes_max, record_cost)[..] {
+        [] => Ok(Bytes::new()),
+        [part] => Ok(encode_batch(tenant, &part.streams)),
+        _ => Err(ProtocolError::TooLarge { what: "bytes of different labels", bound: bytes_max }),
+    }
 }
 
 fn is_before(streams: &[StreamRecords], time: i64) -> bool {
@@ -367,8 +390,8 @@ fn merge_by_labels(streams: Vec<StreamRecords>) -> impl Iterator<Item = StreamRe
 
 impl EncodedIngestRequest {
     fn new(reservation: MemoryReservation, accepted: usize, raw_bytes: usize) -> Self {
-        let (parts, refusals, items, is_keyed_by_body, piped) = Default::default();
-        Self { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body, piped }
+        let (parts, refusals, items, is_keyed_by_body, is_whole, piped) = Default::default();
+        Self { parts, accepted, raw_bytes, refusals, reservation, items, is_keyed_by_body, is_whole, piped }
     }
 
     /// Accounts for a part that a pipeline has turned from `sent` into `batch`.

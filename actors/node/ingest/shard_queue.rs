@@ -24,6 +24,8 @@ pub(super) struct QueuedShardBatch {
     pub(super) is_resent: bool,
     /// Whether `part` is a claim instead of records.
     pub(super) is_claim: bool,
+    /// Whether `part` only names the streams of its request's other parts.
+    pub(super) is_admission: bool,
 }
 
 /// The record batches (parts) waiting to be sent to one shard's leader, in arrival order.
@@ -116,7 +118,7 @@ impl ShardSendQueue {
     }
 
     /// Removes the oldest parts that fit in `bytes_max` (at least one) and returns them with the encoded entry. Parts that may be stored
-    /// partially never share an entry with parts that may not, and claims and parts with a sequence each have their own.
+    /// partially never share an entry with parts that may not, and claims, admissions and parts with a sequence each have their own.
     ///
     /// # Panics
     /// If the queue is empty.
@@ -125,7 +127,9 @@ impl ShardSendQueue {
         while let Some(next) = self.waiting.first_entry() {
             let size = next.get().part.bytes();
             let full = bytes + size > bytes_max || carried.len() == limits::SUB_BATCHES_MAX;
-            let kind = |batch: &QueuedShardBatch| (batch.is_claim, batch.allow_partial, batch.part.sequence.is_some());
+            let kind = |batch: &QueuedShardBatch| {
+                (batch.is_claim, batch.is_admission, batch.allow_partial, batch.part.sequence.is_some())
+            };
             let differs = carried.first().is_some_and(|first| kind(first) != kind(next.get()));
             if (full || differs) && !carried.is_empty() {
                 break;
@@ -137,6 +141,7 @@ impl ShardSendQueue {
         let parts: Vec<SubBatch> = carried.iter().map(|carried| carried.part.clone()).collect();
         let encode = match &carried[0] {
             QueuedShardBatch { is_claim: true, .. } => Command::encode_claims,
+            QueuedShardBatch { is_admission: true, .. } => Command::encode_admissions,
             QueuedShardBatch { part: SubBatch { sequence: Some(_), .. }, .. } => Command::encode_sequenced_batch,
             QueuedShardBatch { allow_partial: true, .. } => Command::encode_partial_batch,
             QueuedShardBatch { .. } => Command::encode_batch,
@@ -161,7 +166,15 @@ mod tests {
             batch: vec![0; bytes].into(),
             sequence: None,
         };
-        QueuedShardBatch { sequence, request: sequence, part, allow_partial, is_resent: false, is_claim: false }
+        QueuedShardBatch {
+            sequence,
+            request: sequence,
+            part,
+            allow_partial,
+            is_resent: false,
+            is_claim: false,
+            is_admission: false,
+        }
     }
 
     #[test]

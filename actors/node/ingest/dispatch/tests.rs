@@ -106,6 +106,7 @@ impl TestIngester {
             items: BulkItemOutcomes::default(),
             piped: None,
             is_keyed_by_body: false,
+            is_whole: false,
             refusals: RecordRejections::default(),
             reservation: MemoryPool::new(1).reserve(1).unwrap(),
         };

@@ -63,7 +63,9 @@ pub(super) fn prepare(
         family: ShardFamily { first: *shard, stride: rules.shards, size: 1 },
         parts,
     };
-    let request = EncodedIngestRequest { refusals, ..EncodedIngestRequest::new(reservation, accepted, bytes_accepted) };
+    let is_whole = *format == TopicFormat::Beats;
+    let request =
+        EncodedIngestRequest { refusals, is_whole, ..EncodedIngestRequest::new(reservation, accepted, bytes_accepted) };
     let split = SplitIngestRequest::new(request, tenant, rules, vec![group]);
     let messages = PipelineInput::Messages { line_max: line_bytes_max(rules.version) };
     let pipeline_input = if *format == TopicFormat::Raw { messages } else { PipelineInput::Payloads };

@@ -8,7 +8,7 @@
 //! A batch is not stored once its producer has given up on it, because that sends it again.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -52,12 +52,36 @@ pub(super) struct Producer {
 struct Shared {
     port: KafkaPort,
     tenant: Arc<str>,
-    awaits_retry: AtomicBool,
-    /// The time of a failure that has left the connection open. A request that arrives later is the retry.
-    failed_at: Mutex<Option<Instant>>,
-    undecided_requests: AtomicUsize,
+    order: Mutex<RetryOrder>,
     /// Set once the connection has ended.
     has_left: AtomicBool,
+}
+
+/// Keeps a connection from storing anything between a failed batch and its retry.
+#[derive(Default)]
+struct RetryOrder {
+    awaits_retry: bool,
+    /// The time of a failure that has left the connection open. A request that arrives later is the retry.
+    failed_at: Option<Instant>,
+    undecided_requests: usize,
+}
+
+impl RetryOrder {
+    /// Returns false for a request that was sent before its client knew of a failure.
+    fn begin_request(&mut self, arrived: Instant) -> bool {
+        self.undecided_requests += 1;
+        self.awaits_retry &= self.failed_at.take().is_none_or(|failed_at| arrived < failed_at);
+        !self.awaits_retry
+    }
+
+    /// Returns true if the connection must close.
+    fn end_request(&mut self, arrived: Instant, is_in_order: bool) -> bool {
+        self.undecided_requests -= 1;
+        let has_waited =
+            is_in_order && self.undecided_requests == 0 && arrived.elapsed() >= limits::KAFKA_PRODUCE_TIME_MIN;
+        self.failed_at = (self.awaits_retry && has_waited).then(Instant::now);
+        self.awaits_retry && !has_waited
+    }
 }
 
 /// A batch that has passed the checks that need no decoding.
@@ -76,8 +100,7 @@ impl Drop for Producer {
 
 impl Producer {
     pub(super) fn new(port: KafkaPort, tenant: Arc<str>) -> Self {
-        let (awaits_retry, failed_at, undecided_requests, has_left) = Default::default();
-        let shared = Arc::new(Shared { port, tenant, awaits_retry, failed_at, undecided_requests, has_left });
+        let shared = Arc::new(Shared { port, tenant, order: Mutex::default(), has_left: AtomicBool::new(false) });
         Self { shared, latest: BTreeMap::new(), prune_at: PARTITIONS_KEPT_MIN }
     }
 
@@ -92,7 +115,7 @@ impl Producer {
         let allowed = allowed
             .and(refuse_transactions(is_transactional))
             .and((-1..=1).contains(&acks).then_some(()).ok_or_else(wrong_acks));
-        let is_in_order = self.shared.begin_request(arrived);
+        let is_in_order = lock_unpoisoned(&self.shared.order).begin_request(arrived);
         let (shared, mut batches) = (Arc::clone(&self.shared), Vec::new());
         let topics = map_topics(topics, |topic, (partition, batch)| {
             let queued = allowed.clone().and_then(|()| self.enqueue(topic, partition, &batch));
@@ -107,7 +130,8 @@ impl Producer {
             let outcomes = join_all(batches.into_iter().map(store)).await;
             let error = first_error(outcomes.iter().map(ErrorCode::of));
             shared.port.kafka.metrics.answered(header.api, error);
-            let (is_last, mut outcomes) = (shared.end_request(arrived, is_in_order), outcomes.into_iter());
+            let is_last = lock_unpoisoned(&shared.order).end_request(arrived, is_in_order);
+            let mut outcomes = outcomes.into_iter();
             let topics =
                 map_topics(topics, |_, partition| (partition, outcomes.next().expect("each batch has an outcome")));
             let frame = (acks != 0).then(|| header.respond(|writer, version| write_produced(writer, version, &topics)));
@@ -146,30 +170,11 @@ impl Producer {
 }
 
 impl Shared {
-    /// Returns false for a request that was sent before its client knew of a failure.
-    fn begin_request(&self, arrived: Instant) -> bool {
-        self.undecided_requests.fetch_add(1, Ordering::SeqCst);
-        if lock_unpoisoned(&self.failed_at).take().is_some_and(|failed_at| arrived >= failed_at) {
-            self.awaits_retry.store(false, Ordering::Relaxed);
-        }
-        !self.awaits_retry.load(Ordering::Relaxed)
-    }
-
-    /// Returns true if the connection must close.
-    fn end_request(&self, arrived: Instant, is_in_order: bool) -> bool {
-        let mut failed_at = lock_unpoisoned(&self.failed_at);
-        let is_alone = self.undecided_requests.fetch_sub(1, Ordering::SeqCst) == 1;
-        let has_failed = self.awaits_retry.load(Ordering::Relaxed);
-        let stays_open = has_failed && is_in_order && is_alone && arrived.elapsed() >= limits::KAFKA_PRODUCE_TIME_MIN;
-        *failed_at = stays_open.then(Instant::now);
-        has_failed && !stays_open
-    }
-
     async fn store(&self, mut queued: QueuedBatch, deadline: Instant, can_retry: bool) -> Result<u64, Refusal> {
         if let Some(previous) = queued.previous.take() {
             drop(previous.await);
         }
-        if self.awaits_retry.load(Ordering::Relaxed) {
+        if lock_unpoisoned(&self.order).awaits_retry {
             return Err(ErrorCode::NotEnoughReplicas.because("an earlier batch failed and must be sent first"));
         }
         let format = self.port.kafka.format_for_write(&self.tenant, &queued.batch.topic).await;
@@ -218,7 +223,7 @@ impl Shared {
 
     /// Logs the cause, because most clients show only the name of the code, and one with `acks=0` nothing.
     fn refused(&self, topic: &str, refusal: &Refusal, can_retry: bool) {
-        self.awaits_retry.fetch_or(can_retry && refusal.code.is_retriable(), Ordering::Relaxed);
+        lock_unpoisoned(&self.order).awaits_retry |= can_retry && refusal.code.is_retriable();
         let topic = if check_name(topic).is_ok() { topic } else { "with an invalid name" };
         self.port.warn(&format_args!("refused a batch for the topic {topic} of the tenant {}: {refusal}", self.tenant));
     }
@@ -266,9 +271,11 @@ fn outcome_of(result: &IngestResult, version: ClusterVersion) -> Result<u64, Ref
             code.because(format!("{rejection}; the value is stored as the line, and the key and headers as metadata"))
         }
         (IngestStatus::Stored, Some(first), None) if result.is_complete() => return Ok(first.0),
-        (IngestStatus::Stored | IngestStatus::TooManyStreams, ..) => {
-            ErrorCode::PolicyViolation.because(format!("{TOO_MANY_STREAMS}; records of other streams are stored"))
+        (IngestStatus::TooManyStreams, None, _) => {
+            ErrorCode::PolicyViolation.because(format!("{TOO_MANY_STREAMS}; nothing of the batch is stored"))
         }
+        (IngestStatus::Stored | IngestStatus::TooManyStreams, ..) => ErrorCode::PolicyViolation
+            .because(format!("{TOO_MANY_STREAMS}; records of other streams may be stored, and a resend repeats them")),
         (IngestStatus::OutOfOrder | IngestStatus::Conflict, ..) => {
             ErrorCode::OutOfOrderSequenceNumber.because("the producer's preceding batch is not stored")
         }
