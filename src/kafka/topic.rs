@@ -6,8 +6,8 @@ use millpond_base::label::SERVICE_LABEL;
 use millpond_base::limits::KAFKA_TOPIC_BYTES_MAX;
 use millpond_base::matcher::{LabelMatchOp, Matcher};
 use millpond_cluster::{Catalogue, CatalogueValue, QuotaKind};
-use millpond_decode::protocol::kafka::{TOPIC_LABEL, TopicFormat};
-use millpond_query::ast::{LogExpr, LogQlExpr};
+use millpond_decode::protocol::kafka::{Payload, TOPIC_LABEL, TopicFormat};
+use millpond_query::ast::{LabelFilter, LogExpr, LogQlExpr, PipelineStage};
 use millpond_query::budget::discarding;
 use millpond_query::filters::CompiledLabelMatcher;
 use millpond_query::plan::parse;
@@ -125,6 +125,8 @@ impl Topic {
     pub fn of_raw_messages(name: &str) -> LogExpr {
         let mut logs = Self::labelled(name).logs;
         logs.matchers.push(Matcher { name: SERVICE_LABEL.to_owned(), op: LabelMatchOp::Equal, value: name.to_owned() });
+        // Text that could not be decoded has the same labels.
+        logs.stages.push(PipelineStage::Labels(LabelFilter::Text(Payload::absent())));
         logs
     }
 }

@@ -63,6 +63,8 @@ async fn a_connection_is_limited_to_the_tenant_roles_and_selector_of_its_token()
     assert_eq!(topics(&mut narrow).await, [TOPIC]);
     assert_eq!(topics(&mut other).await, [TOPIC]);
     assert_eq!(topics(&mut writer).await, [TOPIC, "salaries"]);
+    let team = json!({"name": "team", "roles": ["write", "read"], "tenants": ["acme"], "select": r#"{team="a"}"#});
+    assert_eq!(topics(&mut connect("token", team).await).await, [TOPIC, "salaries"]);
 
     let outsider = Caller { member: MemberName { id: String::new(), instance: None }, generation: -1 };
     assert_eq!(reader.commit("billing", &outsider, TOPIC, 0, first).await.unwrap(), Ok(()));

@@ -198,7 +198,7 @@ async fn a_topic_beyond_the_quota_is_listed_before_its_first_message() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_beyond_the_limit_does_not_cost_the_other_records_of_its_batch() {
+async fn a_stream_beyond_the_limit_does_not_cost_the_other_records_of_its_otlp_batch() {
     let (world, listener) = start("", "").await;
     let message = |service: usize, text: &str| {
         let resource =
@@ -212,4 +212,92 @@ async fn a_stream_beyond_the_limit_does_not_cost_the_other_records_of_its_batch(
         produce(&mut connection, "otlp_logs", &[&message(5_000, "later new"), &message(0, "later old")]).await;
     assert_eq!(refused, Err(ErrorCode::PolicyViolation as i16));
     assert_eq!(world.query(1, r#"{kafka_topic="otlp_logs"} |= "later""#).await, ["later old"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_beats_batch_that_is_resent_until_the_stream_limit_is_raised_is_stored_once() {
+    let (world, listener) = start("", "").await;
+    let (mut connection, node) = (listener.connect().await, world.url(1));
+    world.run(&["topic", "set", "beats", "--format", "beats", "--node", &node]).await;
+    let pipeline = "stages = [{ kind = 'labels', names = ['team'] }]";
+    assert_eq!(world.exchange(1, Method::PUT, PIPELINE_PATH, pipeline).await.0, 200);
+    let event = |team: &str| json!({"team": team, "message": "x".repeat(100_000)}).to_string();
+    produce(&mut connection, "beats", &[&event("known")]).await.unwrap();
+    // The larger batch takes two entries.
+    for (streams, known) in [(1, 1), (2, 7)] {
+        let events = [vec![event("known"); known], vec![event(&format!("new{streams}"))]].concat();
+        let before = values(&mut connection, "beats").await.len();
+        for (limit, expected) in [(streams, Err(ErrorCode::PolicyViolation as i16)), (streams + 1, Ok(before as i64))] {
+            world.run(&["tenant", "set", "fake", "--streams", &limit.to_string(), "--node", &node]).await;
+            assert_eq!(connection.produce("beats", 0, &batch_of(None, &events)).await.unwrap(), expected);
+        }
+        assert_eq!(values(&mut connection, "beats").await.len(), before + events.len());
+    }
+    world.run(&["tenant", "set", "fake", "--streams", "1", "--node", &node]).await;
+    let known = batch_of(Some(Producer { id: 7, epoch: 0, sequence: 0 }), &[event("known"), event("new1")]);
+    for _attempt in 0..2 {
+        assert_eq!(connection.produce("beats", 0, &known).await.unwrap(), Ok(11));
+    }
+    assert_eq!(values(&mut connection, "beats").await.len(), 13);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_beats_event_from_a_pod_keeps_its_members_with_or_without_a_message() {
+    let (world, listener) = start("", "").await;
+    world.run(&["topic", "set", "beats", "--format", "beats", "--node", &world.url(1)]).await;
+    let time = jiff::Timestamp::now().to_string();
+    let whole =
+        json!({"@timestamp": time, "@metadata": {"beat": "filebeat"}, "kubernetes": {"pod": {"name": "web-1"}}});
+    let mut outer = whole.clone();
+    outer["message"] = whole.to_string().into();
+    let mut connection = listener.connect().await;
+    produce(&mut connection, "beats", &[&whole.to_string(), &outer.to_string()]).await.unwrap();
+    let found = values(&mut connection, "beats").await;
+    let found = Vec::from_iter(found.iter().map(|event| serde_json::from_str::<Value>(event).unwrap()));
+    assert_eq!((&found[0], &found[1]["message"]), (&whole, &outer["message"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_says_that_a_client_has_given_a_raw_topic_another_format() {
+    let ((world, listener), (restored, other)) = (start("", "").await, start("", "").await);
+    world.run(&["topic", "set", "otlp_logs", "--format", "raw", "--node", &world.url(1)]).await;
+    produce(&mut listener.connect().await, "otlp_logs", &["raw"]).await.unwrap();
+    let store = world.dir.path().join("backups").display().to_string();
+    world.run(&["backup", "run", &store, "--node", &world.url(1)]).await;
+    look_up_and_create(&mut other.connect().await, "otlp_logs").await;
+    let output = restored.command(&["restore", "--from", &store, "--to", &restored.url(1)]).await;
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && said.contains("topic set otlp_logs --format raw"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_line_of_text_in_the_collectors_topic_does_not_make_it_raw_when_it_is_created_again() {
+    let (world, listener) = start("", "").await;
+    let (mut connection, node) = (listener.connect().await, world.url(1));
+    produce(&mut connection, "otlp_logs", &["only a test"]).await.unwrap();
+    world.run(&["topic", "set", "otlp_logs", "--format", "raw", "--node", &node]).await;
+    world.run(&["topic", "delete", "otlp_logs", "--node", &node]).await;
+    produce(&mut connection, "otlp_logs", &[&otlp("")]).await.unwrap();
+    assert_eq!(world.query(1, r#"{service_name="checkout"}"#).await.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_collector_gets_its_topic_while_the_tier_is_down() {
+    let store = tempfile::tempdir().unwrap();
+    let (tier, gone) = (store.path().join("tier"), store.path().join("gone"));
+    std::fs::create_dir(&tier).unwrap();
+    let (mut world, listener) =
+        start(SEAL_SOON, &format!("[tier]\nurl = 'file://{}'\nafter = '2s'\n", tier.display())).await;
+    let old = Message { timestamp: message("").timestamp - 3 * 24 * 3_600_000, ..message("old") };
+    listener.connect().await.produce(TOPIC, 0, &batch(None, &[old])).await.unwrap().unwrap();
+    let data = world.cluster.node(1).data.join("shards");
+    wait_until("the record is only in the tier", WAIT_TIMEOUT, async || {
+        let counts = [&tier, &data].map(|dir| crate::harness::files(dir, ".blocks").len());
+        if counts == [1, 0] { Ok(()) } else { Err(format!("{counts:?}")) }
+    })
+    .await;
+    world.cluster.node(1).kill().unwrap();
+    std::fs::rename(&tier, gone).unwrap();
+    world.start_node(1).await;
+    assert_eq!(produce(&mut listener.connect().await, "otlp_logs", &[&otlp("")]).await, Ok(1));
 }

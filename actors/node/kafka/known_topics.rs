@@ -3,9 +3,10 @@
 //! Topics can also have records without being known: those of older releases, of an attached tier or of other protocols, and those beyond
 //! the quota. A node looks for them now and then while clients list topics, and remembers them if it cannot store them.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use millpond_core::cluster::{Catalogue, ClusterCommand, ClusterState, UndecodableObject};
 use millpond_core::id::{ClusterVersion, RaftIndex};
@@ -30,29 +31,67 @@ use crate::runtime::tenant_slots::TenantSlots;
 /// What a node remembers of its tenants' topics.
 #[derive(Debug)]
 pub(super) struct TopicMemory {
-    /// When it has last looked for a tenant's topics, and those that it has found but the catalogue lacks.
-    found: Mutex<BTreeMap<String, (Instant, BTreeSet<String>)>>,
-    /// When a tenant's new topic could last not be stored.
-    failed: Mutex<BTreeMap<String, Instant>>,
-    /// The tenants and names of the latest topics that producers asked for in vain. kafka-go sends nothing until its topic is listed.
-    unstored: Mutex<VecDeque<(String, String)>>,
+    tenants: Mutex<BTreeMap<String, UnknownTopics>>,
     finding: TenantSlots,
     storing: TenantSlots,
 }
 
+/// The topics of one tenant that the catalogue lacks.
+#[derive(Debug, Default)]
+struct UnknownTopics {
+    searched_at: Option<Instant>,
+    /// When a new topic could last not be stored.
+    failed_at: Option<Instant>,
+    /// Each has the time at which a producer last asked for it, unless a search has found its records. kafka-go sends nothing until its
+    /// topic is listed.
+    names: BTreeMap<String, Option<Instant>>,
+}
+
+fn is_within(time: Option<Instant>, age: Duration) -> bool {
+    time.is_some_and(|time| time.elapsed() < age)
+}
+
+impl UnknownTopics {
+    fn note_request(&mut self, name: &str) {
+        if let Some(asked_at) = self.names.get_mut(name) {
+            *asked_at = asked_at.map(|_| Instant::now());
+            return;
+        }
+        let asked = self.names.iter().filter_map(|(name, at)| Some(((*at)?, name)));
+        if let Some((_, oldest)) = asked.clone().min().filter(|_| asked.count() >= limits::KAFKA_TOPICS_UNSTORED_MAX) {
+            self.names.remove(&oldest.clone());
+        }
+        self.names.insert(name.to_owned(), Some(Instant::now()));
+    }
+
+    /// Takes the result of a search, or `None` if it has failed.
+    fn note_search(&mut self, found: Option<Vec<String>>) {
+        let is_kept =
+            |asked_at: Option<Instant>| is_within(asked_at, limits::KAFKA_TOPICS_FOUND_EVERY) || found.is_none();
+        self.names.retain(|_, asked_at| is_kept(*asked_at));
+        self.names.extend(found.into_iter().flatten().map(|name| (name, None)));
+        self.searched_at = Some(Instant::now());
+    }
+
+    fn is_worth_keeping(&self) -> bool {
+        let is_recent = |time| is_within(time, limits::KAFKA_TOPICS_FOUND_EVERY);
+        is_recent(self.searched_at.max(self.failed_at)) || self.names.values().any(|at| at.is_none() || is_recent(*at))
+    }
+}
+
 impl Default for TopicMemory {
     fn default() -> Self {
-        let (found, failed, unstored) = Default::default();
-        Self { found, failed, unstored, finding: TenantSlots::new(1), storing: TenantSlots::new(1) }
+        Self { tenants: Mutex::default(), finding: TenantSlots::new(1), storing: TenantSlots::new(1) }
     }
 }
 
 impl TopicMemory {
-    fn note_unstored(&self, tenant: &str, name: &str) {
-        let mut unstored = lock_unpoisoned(&self.unstored);
-        unstored.retain(|(owner, other)| owner != tenant || other != name);
-        unstored.push_front((tenant.to_owned(), name.to_owned()));
-        unstored.truncate(limits::KAFKA_TOPICS_UNSTORED_MAX);
+    fn with<T>(&self, tenant: &str, access: impl FnOnce(&mut UnknownTopics) -> T) -> T {
+        let mut tenants = lock_unpoisoned(&self.tenants);
+        if !tenants.contains_key(tenant) {
+            tenants.retain(|_, topics| topics.is_worth_keeping());
+        }
+        access(tenants.entry(tenant.to_owned()).or_default())
     }
 }
 
@@ -113,23 +152,19 @@ impl KafkaHandle {
             return Ok(self.stored_format(tenant, name)?.unwrap_or_default());
         }
         let is_needed = name == KnownTopic::OF_COLLECTOR;
-        let is_recent = |at: &Instant| at.elapsed() < limits::KAFKA_TOPICS_RETRY;
-        if !is_needed && lock_unpoisoned(&self.topics.failed).get(tenant).is_some_and(is_recent) {
-            self.topics.note_unstored(tenant, name);
-            return Ok(TopicFormat::Raw);
-        }
-        match self.create_topic(tenant, name).await {
-            Ok(_) => {}
-            Err(NewTopicError::OldCluster) => self.topics.note_unstored(tenant, name),
-            Err(error) if is_needed => return Err(error.into()),
-            Err(error) => {
-                tracing::warn!(name: "topic_not_stored", tenant, topic = name, %error, "a new topic works, but may not be listed");
-                self.topics.note_unstored(tenant, name);
-                let mut failed = lock_unpoisoned(&self.topics.failed);
-                failed.retain(|_, at| is_recent(at));
-                failed.insert(tenant.to_owned(), Instant::now());
+        let has_failed = self.topics.with(tenant, |topics| is_within(topics.failed_at, limits::KAFKA_TOPICS_RETRY));
+        if is_needed || !has_failed {
+            match self.create_topic(tenant, name).await {
+                Ok(_) => return Ok(self.stored_format(tenant, name)?.unwrap_or_default()),
+                Err(NewTopicError::OldCluster) => {}
+                Err(error) if is_needed => return Err(error.into()),
+                Err(error) => {
+                    tracing::warn!(name: "topic_not_stored", tenant, topic = name, %error, "a new topic works, but may not be listed");
+                    self.topics.with(tenant, |topics| topics.failed_at = Some(Instant::now()));
+                }
             }
         }
+        self.topics.with(tenant, |topics| topics.note_request(name));
         Ok(self.stored_format(tenant, name)?.unwrap_or_default())
     }
 
@@ -176,11 +211,12 @@ impl KafkaHandle {
         self.queries.evaluate(QueryRequest::complete(Query::Logs(newest), scope), has_records).await
     }
 
-    /// The consumers of such a topic expect its messages unchanged. Older days may be in a tier that is slow or down, which must not stop
-    /// the producers of a new topic.
+    /// The consumers of such a topic expect its messages unchanged. Older records may be in a tier that is slow or down, which must not stop
+    /// the producers.
     async fn has_raw_messages(&self, tenant: &str, name: &str) -> Result<bool, QueryError> {
         let search = |times| self.has_records(Topic::of_raw_messages(name), times, own_scope(Some(tenant)));
-        let recent = self.found_since();
+        let local_for = self.context.config().cluster.tier.as_ref().map(|tier| tier.after.0);
+        let recent = local_for.map_or(0, |age| self.context.now().saturating_sub(nanos(age))).max(self.found_since());
         if search(recent..i64::MAX).await? {
             return Ok(true);
         }
@@ -199,40 +235,34 @@ impl KafkaHandle {
         timeout(limits::KAFKA_TOPICS_DEADLINE, found).await.unwrap_or(Err(QueryError::Deadline))
     }
 
-    /// Returns the topics that have recent records, but that the catalogue lacked. After a failure it repeats the last answer, because a
-    /// subscription by pattern would otherwise lose its topics.
-    pub(super) async fn unknown_topics(&self, tenant: &str) -> BTreeSet<String> {
+    /// Returns the topics that have recent records or producers, but that the catalogue lacks. After a failure it repeats the last answer,
+    /// because a subscription by pattern would otherwise lose its topics.
+    pub(super) async fn unknown_topics(&self, tenant: &str) -> Vec<String> {
         let _turn = self.topics.finding.acquire(tenant).await;
-        let (cluster, last) =
-            (self.context.state.cluster().current(), lock_unpoisoned(&self.topics.found).get(tenant).cloned());
-        let is_recent = last.as_ref().is_some_and(|(at, _)| at.elapsed() < limits::KAFKA_TOPICS_FOUND_EVERY);
-        let mut names = last.map(|(_, names)| names).unwrap_or_default();
-        if is_recent && cluster.version() >= ClusterVersion::RECOVERY {
-            return names;
+        let cluster = self.context.state.cluster().current();
+        let is_unknown = |name: &String| !is_known(cluster.catalogue(), tenant, name);
+        let is_recent = self.topics.with(tenant, |it| is_within(it.searched_at, limits::KAFKA_TOPICS_FOUND_EVERY));
+        if !is_recent || cluster.version() < ClusterVersion::RECOVERY {
+            let warn = |error: &QueryError| {
+                tracing::warn!(name: "topics_not_found", tenant, %error, "only the known topics are listed");
+            };
+            let mut found = self.find_topics(tenant).await.inspect_err(warn).ok();
+            found.iter_mut().for_each(|names| names.retain(|name| check_name(name).is_ok() && is_unknown(name)));
+            self.topics.with(tenant, |topics| topics.note_search(found.clone()));
+            let (kafka, tenant) = (self.clone(), tenant.to_owned());
+            spawn_for_request(async move {
+                for name in found? {
+                    kafka.create_topic(&tenant, &name).await.ok()?;
+                }
+                Some(())
+            });
         }
-        match self.find_topics(tenant).await {
-            Ok(found) => names = found.into_iter().filter(|name| check_name(name).is_ok()).collect(),
-            Err(error) => tracing::warn!(name: "topics_not_found", tenant, %error, "only the known topics are listed"),
-        }
-        names.retain(|name| !is_known(cluster.catalogue(), tenant, name));
-        let mut found = lock_unpoisoned(&self.topics.found);
-        found.retain(|_, (at, names)| !names.is_empty() || at.elapsed() < limits::KAFKA_TOPICS_FOUND_EVERY);
-        found.insert(tenant.to_owned(), (Instant::now(), names.clone()));
-        let (kafka, tenant, unknown) = (self.clone(), tenant.to_owned(), names.clone());
-        spawn_for_request(async move {
-            for name in unknown {
-                kafka.create_topic(&tenant, &name).await.ok()?;
-            }
-            Some(())
-        });
-        names
+        self.topics.with(tenant, |topics| topics.names.keys().cloned().collect())
     }
 
     /// Returns the topics that a token with this selector may see, by name, without the feeds.
     pub(super) async fn list_topics(&self, tenant: &str, selector: &[Matcher]) -> Result<Vec<KnownTopic>, String> {
-        let mut unknown = self.unknown_topics(tenant).await;
-        let own = |(owner, name): &(String, String)| (owner == tenant).then(|| name.clone());
-        unknown.extend(lock_unpoisoned(&self.topics.unstored).iter().filter_map(own));
+        let unknown = self.unknown_topics(tenant).await;
         let (cluster, own, selector) = (self.context.state.cluster().current(), tenant.to_owned(), selector.to_vec());
         let list = move || {
             let (catalogue, prefix) = (cluster.catalogue(), tenant_prefix(&own));
@@ -248,5 +278,25 @@ impl KafkaHandle {
         };
         let listed = self.context.env.compute_for(tenant, list).await.ok_or("listing the topics was interrupted")?;
         listed.map_err(|error| error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_topic_without_records_is_forgotten_once_its_producers_stop_asking() {
+        let mut topics = UnknownTopics::default();
+        for name in ["abandoned", "wanted", "written"] {
+            topics.note_request(name);
+        }
+        tokio::time::advance(limits::KAFKA_TOPICS_FOUND_EVERY).await;
+        topics.note_request("wanted");
+        topics.note_search(Some(vec!["written".to_owned()]));
+        topics.note_search(None);
+        assert_eq!(Vec::from_iter(topics.names.keys()), ["wanted", "written"]);
+        (0..2 * limits::KAFKA_TOPICS_UNSTORED_MAX).for_each(|number| topics.note_request(&number.to_string()));
+        assert!(topics.names.len() == limits::KAFKA_TOPICS_UNSTORED_MAX + 1 && topics.names.contains_key("written"));
     }
 }

@@ -217,7 +217,9 @@ impl Session {
         if !may_read && !may_write {
             return Ok(BTreeSet::new());
         }
-        let topics = kafka.list_topics(tenant, &self.principal.grant.matchers).await.map_err(Closed::Because)?;
+        // A selector does not restrict writes, and kafka-go writes only to the topics that are listed.
+        let selector = if may_write { &[][..] } else { &self.principal.grant.matchers };
+        let topics = kafka.list_topics(tenant, selector).await.map_err(Closed::Because)?;
         let (cluster, prefix) = (kafka.context.state.cluster().current(), tenant_prefix(tenant));
         let feeds = cluster.catalogue().list::<Feed>(&prefix).filter(|_| may_read);
         let feeds = feeds.filter_map(|(name, ..)| Some(cluster.catalogue().get::<Feed>(name).ok()??.value.name));

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use millpond_base::consumer::TopicFormat;
 use millpond_base::label::{Labels, SERVICE_LABEL, sent_name};
 use millpond_base::limits::JSON_DEPTH_MAX;
+use millpond_base::matcher::{LabelMatchOp, Matcher};
 use millpond_base::record::{SharedText, StreamRecords};
 use millpond_base::time::to_rfc3339;
 use serde::de::IgnoredAny;
@@ -55,6 +56,8 @@ impl<'a> StoredRecord<'a> {
 }
 
 impl Payload {
+    const ALL: [Self; 3] = [Self::OtlpProtobuf, Self::OtlpJson, Self::Beats];
+
     fn name(self) -> &'static str {
         match self {
             Self::OtlpProtobuf => "otlp",
@@ -66,7 +69,13 @@ impl Payload {
     /// Returns `None` for a record that is a whole message. The field comes first, because every message of a raw topic is asked.
     pub fn of_fields<T: AsRef<str>>(fields: &[(T, T)]) -> Option<Self> {
         let (_, marked) = fields.first().filter(|(name, _)| name.as_ref() == ENCODING_FIELD)?;
-        [Self::OtlpProtobuf, Self::OtlpJson, Self::Beats].into_iter().find(|payload| payload.name() == marked.as_ref())
+        Self::ALL.into_iter().find(|payload| payload.name() == marked.as_ref())
+    }
+
+    /// Returns the condition on the fields of a record that is a whole message.
+    pub fn absent() -> Matcher {
+        let value = Self::ALL.map(Self::name).join("|");
+        Matcher { name: ENCODING_FIELD.to_owned(), op: LabelMatchOp::NotMatches, value }
     }
 
     /// Makes the records messages of a topic. That is repeated after a pipeline, which must not hide them from consumers by accident.
@@ -162,10 +171,13 @@ fn add_event(value: &Bytes, topic: &SharedText, collector: &mut RecordCollector<
 }
 
 fn beats_event(record: &StoredRecord<'_>) -> Vec<u8> {
-    // An event without a message is stored whole.
+    // An event without a message is stored whole. It may have gained fields since, but only a split one has `@metadata` among them.
     let has_fields = record.sent_fields().any(|(name, _)| name.as_bytes() != ORIGINAL_TIMESTAMP.as_bytes());
-    let members = || serde_json::from_str::<BTreeMap<String, IgnoredAny>>(record.line);
-    if !has_fields && members().is_ok_and(|members| members.contains_key("@timestamp")) {
+    let is_split = record.sent_fields().any(|(name, _)| name.starts_with("@metadata"));
+    let is_event = |members: BTreeMap<String, IgnoredAny>| {
+        members.contains_key("@timestamp") && (!has_fields || members.contains_key("@metadata"))
+    };
+    if !is_split && serde_json::from_str(record.line).is_ok_and(is_event) {
         return record.line.into();
     }
     let mut event = Map::new();
