@@ -6,6 +6,7 @@ mod incidents;
 mod matches;
 mod prometheus;
 mod receivers;
+mod remote_write;
 
 use hyper::Method;
 use millpond_api::rules::{AlertState, RULER_PATH, RULES_PATH, RuleHealth};

@@ -4,7 +4,7 @@
 //! 2. [`alerts`] turns a metric query's results into transitions at the times of [`schedule`]. [`matches`] does so for single records.
 //! 3. [`state`] holds a rule's alerts together with the notifications that it owes, so one commit stores both.
 //! 4. [`message`] decides what a receiver is told and [`payload`] formats it, or an operator's [`body`]. [`silence`] holds it back.
-//! 5. [`records`] formats the history and recorded samples, and [`remote_write`] the samples for Prometheus.
+//! 5. [`records`] formats the history and recorded samples, and [`remote_write`] the samples for Prometheus, which [`sample_cursor`] orders.
 //!
 //! [`backtest`] runs stored records through the same state machine. Times are nanoseconds since the Unix epoch.
 
@@ -19,6 +19,7 @@ pub mod payload;
 pub mod records;
 pub mod remote_write;
 pub mod rule;
+pub mod sample_cursor;
 pub mod schedule;
 pub mod silence;
 pub mod spec;

@@ -93,8 +93,8 @@ pub(crate) fn with_external_labels(own: &LabelMap, tenant: &str, external: &Exte
 /// Renders a template for a made-up alert, so that its mistakes show before the first real one.
 pub(crate) fn example(template: &BodyTemplate) -> Result<Vec<u8>, String> {
     let [id, tenant, namespace, group, name] = ["example"; 5].map(str::to_owned);
-    let (selector, receivers, silence) = Default::default();
-    let identity = &RuleIdentity { id, tenant, namespace, group, name, selector, receivers, silence };
+    let (selector, receivers, silence, is_recording) = Default::default();
+    let identity = &RuleIdentity { id, tenant, namespace, group, name, selector, receivers, silence, is_recording };
     let external = &External::default();
     let payload = Payload { identity, rule: None, external, receiver: "", alerts: 1, now: 0, form: Form::Full };
     let lines = SampleLines::Found(vec![(0, "a line".to_owned())]);

@@ -1,5 +1,6 @@
 //! The records that rules store in their tenant: the history of alerts, and the samples of recording rules. Bodies are in Loki's push format.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use millpond_base::access::{
@@ -86,13 +87,30 @@ pub fn samples_body(rule: &Rule, at: i64, samples: Vec<Sample>) -> Result<Option
     Ok((!values.is_empty()).then(|| push_body(&stream, &values)))
 }
 
-/// Returns the query for the samples that a recording rule, or another of the same name, has stored for the evaluation at `at`.
-pub fn samples_query(rule: &Rule, at: i64) -> LogQuery {
-    let mut labels = stream(&rule.identity, &[(SERVICE_LABEL, SAMPLES_SERVICE), (METRIC_LABEL, &rule.spec.name)]);
-    labels.entry(SELECTOR_LABEL.to_owned()).or_default();
-    let matchers = labels.iter().map(|(name, value)| matcher(name, LabelMatchOp::Equal, value)).collect();
-    let (logs, start) = (LogExpr { matchers, stages: Vec::new() }, at - rule.query_offset);
-    LogQuery { logs, start, end: start + 1, limit: SAMPLES_READ_MAX, direction: SortDirection::Forward, after: None }
+/// Returns the idempotency key of an evaluation's samples. Their time decides it, so that another `query_offset` stores none twice.
+pub fn samples_key(Rule { origin, query_offset, .. }: &Rule, at: i64) -> String {
+    format!("samples-{}-{}", origin.samples_id(), at - query_offset + origin.first_offset.unwrap_or(*query_offset))
+}
+
+/// The samples of a tenant's recording rules of one name. A receiver does not know their selectors, so it may take them for one series.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RecordedMetric {
+    pub tenant: String,
+    pub name: String,
+}
+
+impl RecordedMetric {
+    pub fn of(rule: &RuleIdentity) -> Self {
+        Self { tenant: rule.tenant.clone(), name: rule.name.clone() }
+    }
+
+    /// Returns the query for the samples with these times, oldest first.
+    pub fn query(&self, times: RangeInclusive<i64>) -> LogQuery {
+        let labels = [(SERVICE_LABEL, SAMPLES_SERVICE), (METRIC_LABEL, &self.name)];
+        let matchers = labels.map(|(name, value)| matcher(name, LabelMatchOp::Equal, value)).into();
+        let (logs, start, end) = (LogExpr { matchers, stages: Vec::new() }, *times.start(), times.end() + 1);
+        LogQuery { logs, start, end, limit: SAMPLES_READ_MAX, direction: SortDirection::Forward, after: None }
+    }
 }
 
 /// Returns the fields by which a delete request finds the history of a series.

@@ -6,7 +6,8 @@ use prost::Message as _;
 
 use crate::LabelMap;
 use crate::payload::with_external_labels;
-use crate::rule::{External, Rule, Sample};
+use crate::records::RecordedMetric;
+use crate::rule::{External, Sample};
 
 /// The NaN which says that a series has ended.
 const STALE: u64 = 0x7ff0_0000_0000_0002;
@@ -42,15 +43,21 @@ struct Point {
     milliseconds: i64,
 }
 
-/// Returns the body with the samples of the evaluation at `at`, or `None` if there is nothing to say. It ends the series that only the
+/// Returns the body with the samples of one `time`, or `None` if there is nothing to say. It ends the series that only the
 /// `previous` evaluation had.
-pub fn body(rule: &Rule, external: &External, at: i64, samples: &[Sample], previous: &[Sample]) -> Option<Vec<u8>> {
+pub fn body(
+    metric: &RecordedMetric,
+    external: &External,
+    time: i64,
+    samples: &[Sample],
+    previous: &[Sample],
+) -> Option<Vec<u8>> {
     let present: BTreeSet<&LabelMap> = samples.iter().map(|sample| &sample.labels).collect();
     let ended = previous.iter().filter(|old| !present.contains(&old.labels));
-    let milliseconds = (at - rule.query_offset).div_euclid(1_000_000);
+    let milliseconds = time.div_euclid(1_000_000);
     let series = |(labels, value): (&LabelMap, f64)| {
-        let mut labels = with_external_labels(labels, &rule.identity.tenant, external);
-        labels.insert("__name__".to_owned(), rule.spec.name.clone());
+        let mut labels = with_external_labels(labels, &metric.tenant, external);
+        labels.insert("__name__".to_owned(), metric.name.clone());
         let labels = labels.into_iter().filter(|(_, value)| !value.is_empty());
         let labels = labels.map(|(name, value)| Label { name, value }).collect();
         Series { labels, points: vec![Point { value, milliseconds }] }

@@ -99,6 +99,8 @@ pub struct RuleIdentity {
     pub receivers: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silence: Option<Silence>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_recording: bool,
 }
 
 /// The operator's settings that templates and notifications use.
@@ -189,6 +191,7 @@ impl Rule {
                     selector: group.selector.clone(),
                     receivers: receivers.clone(),
                     silence: origin.silence,
+                    is_recording: spec.is_recording,
                 },
                 origin: origin.clone(),
                 spec: RuleSpec {
@@ -208,6 +211,11 @@ impl Rule {
 
     pub fn is_match_rule(&self) -> bool {
         matches!(self.query, RuleQuery::Match { .. })
+    }
+
+    /// Returns false for a metric rule that reads no records, such as `vector(1)`, and for a match rule.
+    pub fn waits_for_senders(&self) -> bool {
+        matches!(&self.query, RuleQuery::Metric(expr) if !expr.ranges().is_empty())
     }
 
     /// Returns the query in LogQL.

@@ -3,10 +3,12 @@
 //! Groups and states are MessagePack with field names, compressed with zstd, because their texts and labels repeat. Their names start with
 //! a hash of the tenant, so a tenant's objects can be listed without decoding others.
 
+use std::collections::BTreeSet;
 use std::io::Read as _;
 
 use millpond_base::limits;
 use millpond_base::matcher::Matcher;
+use millpond_base::time::nanos;
 use millpond_cluster::{CatalogueValue, Owner, QuotaKind};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -43,11 +45,21 @@ pub struct RuleOrigin {
     /// The id under which an earlier rule has stored this one's metric. Sharing it keeps both from storing the same time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub samples_id: Option<String>,
+    /// The `query_offset` with which that id began, if it has changed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_offset: Option<i64>,
+    /// The time through which the rule was evaluated before its last edit. A new evaluator must not repeat that with the new definition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edited_at: Option<i64>,
 }
 
 impl RuleOrigin {
     pub fn samples_id(&self) -> &str {
         self.samples_id.as_ref().unwrap_or(&self.id)
+    }
+
+    fn is_metric_rule_missing_in(&self, others: &[Self]) -> bool {
+        self.offsets.is_none() && others.iter().all(|other| other.id != self.id)
     }
 }
 
@@ -86,13 +98,35 @@ pub struct Heartbeat {
     pub at: i64,
     /// The start and the end of each.
     pub outages: Vec<(i64, i64)>,
+    /// The [`query_hash`] of each rule that waits for those, or did until it was deleted.
+    #[serde(default)]
+    pub queries: BTreeSet<u32>,
 }
 
 impl Heartbeat {
-    /// Returns the earliest time for which a rule may still be waiting.
-    pub fn awaited_from(&self) -> i64 {
-        self.outages.iter().map(|(start, _)| *start).fold(self.at, i64::min)
+    /// An old heartbeat means an outage that it does not name yet, or else that there are no metric rules.
+    fn is_current(&self, now: i64) -> bool {
+        now.saturating_sub(self.at) <= 2 * nanos(limits::RULE_HEARTBEAT_EVERY)
     }
+
+    /// Returns the time through which the rules with this `query_offset` are evaluated, as far as outages decide that.
+    pub fn evaluated_through(&self, query_offset: i64, now: i64) -> i64 {
+        let latest = if self.is_current(now) { now } else { self.at };
+        self.outages.iter().map(|(start, _)| start.saturating_add(query_offset)).fold(latest, i64::min)
+    }
+
+    /// Returns the time at which a rule begins that may be another one, moved from another group. That is where the other one waits.
+    /// `existing_since` is when the oldest rule with its query began, if the tenant still has one.
+    pub fn start_of_moved(&self, query: u32, query_offset: i64, existing_since: Option<i64>, now: i64) -> i64 {
+        let through = self.evaluated_through(query_offset, now);
+        let since = existing_since.or((self.is_current(now) && self.queries.contains(&query)).then_some(through));
+        since.map_or(now, |since| since.max(through))
+    }
+}
+
+/// Identifies a rule across groups and names.
+pub fn query_hash(tenant: &str, rule: &RuleSpec) -> u32 {
+    xxh3_64(&serialize(&(tenant, &rule.query))) as u32
 }
 
 impl CatalogueValue for Heartbeat {
@@ -185,29 +219,57 @@ impl StoredGroup {
                     xxh3_64(&serialize(&(&key, at, &rule.name, now)))
                 );
                 let silence = silences.iter().find(|(name, _)| **name == rule.name).map(|(_, silence)| *silence);
-                RuleOrigin { id, since: now, offsets: offsets.clone(), silence, samples_id: None }
+                RuleOrigin {
+                    id,
+                    since: now,
+                    offsets: offsets.clone(),
+                    silence,
+                    samples_id: None,
+                    first_offset: None,
+                    edited_at: None,
+                }
             })
         });
         Self { origins: origins.collect(), group }
     }
 
-    /// Lets the metric rules that replace some of `old` begin at `awaited_from`, so that an edit skips no evaluation that was waiting.
-    pub fn take_over(&mut self, old: &Self, awaited_from: i64) {
+    /// Lets each metric rule that `old` does not have begin no later than `start` says.
+    pub fn begin_new_rules(&mut self, old: Option<&Self>, start: impl Fn(&RuleSpec) -> i64) {
+        let (earlier, rules) = (old.map_or(&[][..], |old| &old.origins), self.group.spec.rules.iter());
+        for (rule, origin) in rules.zip(&mut self.origins).filter(|(_, it)| it.is_metric_rule_missing_in(earlier)) {
+            origin.since = origin.since.min(start(rule));
+        }
+    }
+
+    /// Lets the metric rules go on where those of `old` are `evaluated_through`, so that an edit neither skips nor repeats an evaluation.
+    pub fn take_over(&mut self, old: &Self, evaluated_through: i64) {
         if old.group.selector != self.group.selector {
             return;
         }
-        let is_only_in = |origin: &RuleOrigin, other: &[RuleOrigin]| {
-            origin.offsets.is_none() && other.iter().all(|it| it.id != origin.id)
-        };
-        let mut removed = Vec::from_iter(
-            old.group.spec.rules.iter().zip(&old.origins).filter(|(_, origin)| is_only_in(origin, &self.origins)),
-        );
-        let Some(since) = removed.iter().map(|(_, origin)| origin.since.max(awaited_from)).min() else { return };
-        let rules = self.group.spec.rules.iter().zip(&mut self.origins);
-        for (rule, origin) in rules.filter(|(_, origin)| is_only_in(origin, &old.origins)) {
-            origin.since = origin.since.min(since);
-            let same = removed.iter().position(|(it, _)| rule.is_recording && it.is_recording && it.name == rule.name);
-            origin.samples_id = same.map(|at| removed.remove(at).1.samples_id().to_owned());
+        let (before, after) = (&old.group.spec, &self.group.spec);
+        let (mut removed, kept): (Vec<_>, Vec<_>) = (before.rules.iter().zip(&old.origins))
+            .partition(|(_, origin)| origin.is_metric_rule_missing_in(&self.origins));
+        // Their last evaluation may still be running. Unless it is new, the evaluator knows that.
+        let earliest = evaluated_through.saturating_sub(nanos(limits::RULE_HEARTBEAT_EVERY));
+        let since = removed.iter().map(|(_, origin)| origin.since.max(earliest)).min();
+        let is_group_edited = (before.interval, before.query_offset, &before.labels)
+            != (after.interval, after.query_offset, &after.labels);
+        for (rule, origin) in after.rules.iter().zip(&mut self.origins).filter(|(_, origin)| origin.offsets.is_none()) {
+            let predecessor = if let Some((earlier, same)) = kept.iter().find(|(_, it)| it.id == origin.id) {
+                origin.edited_at =
+                    origin.edited_at.max((is_group_edited || *earlier != rule).then_some(evaluated_through));
+                *same
+            } else {
+                origin.since = since.map_or(origin.since, |since| since.min(origin.since));
+                origin.edited_at = since.map(|_| evaluated_through);
+                let same =
+                    removed.iter().position(|(it, _)| rule.is_recording && it.is_recording && it.name == rule.name);
+                let Some((_, replaced)) = same.map(|at| removed.remove(at)) else { continue };
+                origin.samples_id = Some(replaced.samples_id().to_owned());
+                replaced
+            };
+            let is_shifted = rule.is_recording && before.query_offset != after.query_offset;
+            origin.first_offset = predecessor.first_offset.or(is_shifted.then(|| nanos(before.query_offset)));
         }
     }
 }

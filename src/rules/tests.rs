@@ -494,14 +494,51 @@ fn only_a_rule_that_replaces_another_begins_at_the_outage_that_it_waited_for() {
         let rules = Vec::from_iter(names.iter().map(|name| format!("{{alert: {name}, expr: vector(1)}}"))).join(", ");
         StoredGroup::new(owned(&format!("{{name: g, rules: [{rules}]}}")), old, now, vec![None; names.len()])
     };
-    let old = store(None, 10, &["A"]);
+    let (old, margin) = (store(None, 10, &["A"]), millpond_base::time::nanos(limits::RULE_HEARTBEAT_EVERY));
     for (names, awaited_from, expected) in
         [(&["B"][..], 50, &[50][..]), (&["B"], 5, &[10]), (&["A", "B"], 50, &[10, 90])]
     {
         let mut new = store(Some(&old), 90, names);
-        new.take_over(&old, awaited_from);
+        new.take_over(&old, awaited_from + margin);
         assert_eq!(Vec::from_iter(new.origins.iter().map(|origin| origin.since)), expected);
     }
+}
+
+#[test]
+fn a_rule_begins_at_an_outage_only_if_one_with_its_query_may_be_waiting() {
+    let (now, outage) = (60 * MINUTE, vec![(50 * MINUTE, 59 * MINUTE)]);
+    for (at, outages, query, offset, existing_since, minute) in [
+        (now - 1, Vec::new(), 1, 0, Some(0), 60),
+        (now - 1, outage.clone(), 1, 0, None, 50),
+        (now - 1, outage.clone(), 1, 3, None, 53),
+        (now - 1, outage.clone(), 1, 20, Some(0), 60),
+        (now - 1, outage.clone(), 2, 0, None, 60),
+        (40 * MINUTE, Vec::new(), 2, 0, Some(0), 40),
+        (40 * MINUTE, Vec::new(), 2, 0, Some(55 * MINUTE), 55),
+        (59 * MINUTE, outage, 1, 0, None, 60),
+    ] {
+        let heartbeat = crate::stored::Heartbeat { at, outages, queries: [1].into() };
+        assert_eq!(heartbeat.start_of_moved(query, offset * MINUTE, existing_since, now), minute * MINUTE);
+    }
+}
+
+#[test]
+fn an_edit_marks_the_rules_that_it_changes_and_keeps_the_key_of_each_sample_time() {
+    let store = |old: Option<&StoredGroup>, now, offset: &str, value: u8| {
+        let rules = format!("[{{record: m, expr: vector(1)}}, {{alert: A, expr: vector({value})}}]");
+        let group = owned(&format!("{{name: g, query_offset: {offset}, rules: {rules}}}"));
+        let mut new = StoredGroup::new(group, old, now, vec![None; 2]);
+        old.into_iter().for_each(|old| new.take_over(old, now));
+        new
+    };
+    let first = store(None, 1, "1m", 1);
+    let second = store(Some(&first), 2, "1m", 2);
+    assert_eq!(Vec::from_iter(second.origins.iter().map(|origin| origin.edited_at)), [None, Some(2)]);
+    let last = store(Some(&store(Some(&second), 3, "5m", 2)), 4, "3m", 2);
+    let key = |group, at| crate::records::samples_key(&Rule::all_of(group).unwrap()[0], at);
+    // This is also the key that 0.2.0 gives it.
+    assert_eq!(key(&first, 11 * MINUTE), format!("samples-{}-{}", first.origins[0].id, 11 * MINUTE));
+    assert_eq!(key(&last, 13 * MINUTE), key(&first, 11 * MINUTE));
 }
 
 #[test]

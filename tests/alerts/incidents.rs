@@ -22,10 +22,13 @@ async fn after_an_outage_rules_wait_for_a_sender_that_has_buffered_and_then_noti
         (from..to).step_by(SECOND as usize).map(move |at| (service.to_owned(), at))
     };
     let (start, stop) = (now() - 5 * SECOND, now() + 10 * SECOND);
-    push(&world, ["buffering", "dead", "edited"].into_iter().flat_map(|service| beats(service, start, stop))).await;
+    push(&world, ["buffering", "dead", "edited", "moved"].into_iter().flat_map(|service| beats(service, start, stop)))
+        .await;
     let absent =
         |name: &str| json!({"alert": name, "expr": format!("absent_over_time({{service_name=`{name}`}}[2s])")});
-    world.put_group(1, &group("heartbeats", &[absent("buffering"), absent("dead"), absent("edited")])).await;
+    world
+        .put_group(1, &group("heartbeats", &[absent("buffering"), absent("dead"), absent("edited"), absent("moved")]))
+        .await;
     world.cluster.node(1).kill().unwrap();
     wait_for_time(stop + 3 * SECOND).await;
     world.start_node(1).await;
@@ -36,19 +39,35 @@ async fn after_an_outage_rules_wait_for_a_sender_that_has_buffered_and_then_noti
     .await;
     push(&world, beats("buffering", stop, stop + 200 * SECOND)).await;
     wait_for_time(now() + 2 * SECOND).await;
+    push(&world, beats("new", now() - SECOND, stop + 200 * SECOND)).await;
     let mut edited = absent("edited");
     edited["labels"] = json!({"severity": "page"});
     world.put_group(1, &group("heartbeats", &[absent("buffering"), absent("dead"), edited])).await;
+    world.put_group(1, &group("other", &[absent("moved"), absent("new")])).await;
     world
         .cluster
         .set_cluster_settings(&format!("[alerts]\nsender_wait = '0s'\n{}", receivers.table("hook", "webhook")))
         .unwrap();
     world.run(&["config", "reload", "--node", &world.url(1)]).await;
-    for name in ["dead", "edited"] {
+    for name in ["dead", "edited", "moved"] {
         let fired = receivers.wait_for_text("hook", name).await;
         assert!(parse_rfc3339(fired.alerts()[0]["startsAt"].as_str().unwrap()) < Some(stop + 3 * SECOND), "{fired:?}");
     }
-    assert_eq!(statuses(&receivers.requests("hook"), "buffering"), [""; 0]);
+    assert_eq!(["buffering", "new"].map(|name| statuses(&receivers.requests("hook"), name).len()), [0, 0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deleted_rule_whose_receiver_is_down_is_not_late() {
+    let receivers = Receivers::start().await;
+    receivers.set_reply("hook", Reply::Status(500));
+    let world = single_node(&receivers.table("hook", "webhook")).await;
+    world.put_group(1, &group("g", &[json!({"alert": "Always", "expr": "vector(1)"})])).await;
+    receivers.wait_for("hook", |all| !all.is_empty()).await;
+    world.run(&["rules", "delete", "tests", "--node", &world.url(1)]).await;
+    wait_for_time(now() + 3 * SECOND).await;
+    let metrics = world.metrics(1).await;
+    assert!(metrics.sum("notifications_waiting") > 0.0);
+    assert_eq!(metrics.value::<u64>("millpond_rule_evaluation_lag_seconds").unwrap(), Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,16 +1,16 @@
 //! `alerts/evaluator`: while its node leads the metadata group, keeps one task running for each piece of work in the catalogue.
 //!
-//! There is a task for the metric rules of each group, for the samples that they record, for each match rule, for each destination that a rule must notify, and for each
-//! deleted rule that still has a state. All stop when the leadership ends. A panic in any of them restarts the actor.
+//! There is a task for the metric rules of each group, for each match rule, for each destination that a rule must notify, for each receiver
+//! of a tenant's samples, and for each deleted rule that still has a state. All stop when the leadership ends. A panic in any of them restarts the actor.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use millpond_core::cluster::{Catalogue, ClusterCommand};
+use millpond_core::cluster::Catalogue;
 use millpond_core::consensus::RaftRole;
 use millpond_core::id::{RaftIndex, ShardId};
 use millpond_core::rules::message::ReceiverKind;
-use millpond_core::rules::rule::Rule;
+use millpond_core::rules::rule::{Rule, RuleIdentity};
 use millpond_core::rules::state::{Destination, Evaluated, RuleState};
 use millpond_core::rules::stored::{Checkpoint, Heartbeat, StoredGroup};
 use millpond_core::{limits, mutant};
@@ -18,10 +18,11 @@ use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 use super::match_rules::{self, ShardEnds};
-use super::status::{RuleStatus, RuleStatuses, StateCounts};
+use super::remote_write::SampleSenders;
+use super::status::{RuleStatuses, StateCounts};
 use super::table::{CompiledGroup, RuleTable};
 use super::term::Term;
-use super::{AlertsHandle, RetryPause, RuleFailure, SUPERVISOR, delivery, metric_rules, outages, remote_write};
+use super::{AlertsHandle, RetryPause, RuleFailure, SUPERVISOR, delivery, metric_rules, outages};
 use crate::runtime::supervision::{AbortOnDrop, ChildSpec, NoMessage, SelfRef};
 
 pub(super) fn spec(alerts: &AlertsHandle) -> ChildSpec {
@@ -105,6 +106,8 @@ async fn forget_pending(term: &Term) {
 struct StateTasks {
     deliveries: BTreeMap<Destination, (Arc<Notify>, AbortOnDrop)>,
     retirement: Option<AbortOnDrop>,
+    /// Set for a recording rule.
+    recorder: Option<RuleIdentity>,
 }
 
 struct Tasks {
@@ -112,8 +115,7 @@ struct Tasks {
     myself: SelfRef<NoMessage>,
     table: Arc<RuleTable>,
     groups: BTreeMap<String, Vec<AbortOnDrop>>,
-    /// These send the last samples of removed rules. The oldest come first.
-    remainders: VecDeque<AbortOnDrop>,
+    samples: Arc<SampleSenders>,
     ends: watch::Sender<ShardEnds>,
     /// Runs while there is a match rule.
     poller: Option<AbortOnDrop>,
@@ -134,14 +136,14 @@ impl Drop for Tasks {
 impl Tasks {
     fn new(term: Arc<Term>, myself: &SelfRef<NoMessage>) -> Self {
         *term.alerts.statuses.lock() = Some(RuleStatuses::new());
-        let (table, groups, remainders, ends, state_versions, states) = Default::default();
-        let _checkpoints = myself.spawn_task(store_checkpoints(Arc::clone(&term)));
+        let (table, groups, samples, ends, state_versions, states) = Default::default();
+        let _checkpoints = myself.spawn_task(store_checkpoints(Arc::clone(&term), Arc::clone(&samples)));
         Self {
             term,
             myself: myself.clone(),
             table,
             groups,
-            remainders,
+            samples,
             ends,
             poller: None,
             listed_version: RaftIndex(0),
@@ -161,20 +163,33 @@ impl Tasks {
         if !are_rules_changed && listed_version == self.listed_version && !self.state_versions.is_empty() {
             return Ok(());
         }
-        let mut listed = 0;
+        let (mut listed, is_fresh, mut retired) = (0, self.state_versions.is_empty(), Vec::new());
         for (id, version, _) in catalogue.list::<RuleState>("") {
             listed += 1;
             if self.state_versions.get(id) != Some(&version) {
                 self.state_versions.insert(id.to_owned(), version);
-                self.reconcile_state(&catalogue.get::<RuleState>(id)?.expect("the catalogue has listed it").value);
+                let state = catalogue.get::<RuleState>(id)?.expect("the catalogue has listed it").value;
+                retired.extend(self.reconcile_state(&state).then_some(state.rule));
             }
         }
-        if are_rules_changed || listed < self.states.len() {
+        let has_fewer = listed < self.states.len();
+        if are_rules_changed || has_fewer {
             self.states.retain(|id, _| catalogue.version_of::<RuleState>(id) > RaftIndex(0));
             self.state_versions.retain(|id, _| self.states.contains_key(id));
             if let Some(statuses) = self.term.alerts.statuses.lock().as_mut() {
                 statuses.retain(|id, _| self.table.rules.contains_key(id) || self.states.contains_key(id));
             }
+        }
+        if are_rules_changed || has_fewer || is_fresh || !retired.is_empty() {
+            let recorders = self.states.values().filter_map(|tasks| tasks.recorder.as_ref());
+            let deleted = recorders.filter(|rule| !self.table.rules.contains_key(&rule.id));
+            self.samples.reconcile((&self.term, &self.myself), self.table.rules.values(), deleted);
+        }
+        // These wait for the senders, which must exist first.
+        for rule in retired {
+            let tasks = self.states.entry(rule.id.clone()).or_default();
+            tasks.retirement =
+                Some(self.myself.spawn_task(retire(Arc::clone(&self.term), Arc::clone(&self.samples), rule)));
         }
         Ok(())
     }
@@ -190,12 +205,6 @@ impl Tasks {
                 self.state_versions.remove(&rule.identity.id);
                 metric_rules::stop(&self.term, rule);
             }
-            let successors = table.groups.get(name).map_or(&[][..], |group| &group.rules);
-            let remainders = remote_write::hand_over(&self.term, &removed(group, &table), successors);
-            if !remainders.is_empty() {
-                self.remainders.push_back(self.myself.spawn_task(remote_write::finish(remainders)));
-                self.remainders.drain(..self.remainders.len().saturating_sub(limits::RULE_REMAINDERS_MAX));
-            }
         }
         self.state_versions.retain(|id, _| !old.suspended.contains(id));
         for (name, group) in table.groups.iter().filter(|(name, group)| differs(group, old.groups.get(*name))) {
@@ -204,10 +213,6 @@ impl Tasks {
             let run_match =
                 |rule| self.myself.spawn_task(match_rules::run(Arc::clone(&self.term), rule, self.ends.subscribe()));
             let mut tasks: Vec<_> = matching.into_iter().map(run_match).collect();
-            let recording = Vec::from_iter(metric.iter().filter(|rule| rule.spec.is_recording).cloned());
-            if !recording.is_empty() {
-                tasks.push(self.myself.spawn_task(remote_write::run(Arc::clone(&self.term), recording)));
-            }
             if !metric.is_empty() {
                 let replaced = old.groups.get(name).map(|group| removed(group, &table)).unwrap_or_default();
                 metric.iter().for_each(|rule| metric_rules::start(&self.term, rule, &replaced));
@@ -215,12 +220,18 @@ impl Tasks {
             }
             self.groups.insert(name.clone(), tasks);
         }
+        // A removed rule keeps its status until all is delivered, but must not hold back the checkpoint.
+        for rule in old.groups.values().flat_map(|group| removed(group, &table)) {
+            self.term.alerts.statuses.with(&rule.identity.id, |status| status.progress = None);
+        }
+        self.term.note_queries(table.rules.values());
         let poll = || self.myself.spawn_task(match_rules::poll_ends(self.term.alerts.clone(), self.ends.clone()));
         let poller = self.poller.take();
         self.poller = table.rules.values().any(|rule| rule.is_match_rule()).then(|| poller.unwrap_or_else(poll));
     }
 
-    fn reconcile_state(&mut self, state: &RuleState) {
+    /// Returns true if the state is that of a deleted rule, and ready for the next step of [`retire`].
+    fn reconcile_state(&mut self, state: &RuleState) -> bool {
         let (term, id) = (&self.term, &state.rule.id);
         // The table is at least as new as the state, and ids are never reused, so a missing rule was deleted.
         let rule = self.table.rules.get(id);
@@ -246,14 +257,12 @@ impl Tasks {
             };
             tasks.deliveries.entry(destination).or_insert_with_key(start).0.notify_one();
         }
-        if rule.is_none() && !self.table.suspended.contains(id) && (state.outbox.is_empty() || !state.alerts.is_empty())
-        {
-            tasks.retirement = Some(self.myself.spawn_task(retire(Arc::clone(term), id.clone())));
-        }
+        tasks.recorder = state.rule.is_recording.then(|| state.rule.clone());
         let pending = state.alerts.iter().filter(|alert| alert.fired_at.is_none()).count() as u64;
         term.alerts
             .statuses
             .with(id, |status| status.counts = StateCounts { pending, firing, waiting: state.outbox.len() as u64 });
+        rule.is_none() && !self.table.suspended.contains(id) && (state.outbox.is_empty() || !state.alerts.is_empty())
     }
 }
 
@@ -264,14 +273,17 @@ fn removed<'a>(group: &'a CompiledGroup, table: &RuleTable) -> Vec<&'a Arc<Rule>
 }
 
 /// Takes the next step for a deleted rule: resolves its alerts, or removes its state once everything is delivered.
-async fn retire(term: Arc<Term>, id: String) {
-    let step = async || match term.stored_state(&id)? {
+async fn retire(term: Arc<Term>, samples: Arc<SampleSenders>, rule: RuleIdentity) {
+    let step = async || match term.stored_state(&rule.id)? {
         Some(stored) if !stored.value.alerts.is_empty() => {
             let state = stored.value;
             term.record(&state.rule, state.generation, state.ended(term.alerts.now())).await
         }
         Some(stored) if stored.value.outbox.is_empty() => {
-            term.commit::<RuleState>(&id, stored.version, stored.remove()).await
+            if rule.is_recording {
+                samples.drain(&term, &rule).await;
+            }
+            term.commit::<RuleState>(&rule.id, stored.version, stored.remove()).await
         }
         Some(_) | None => Ok(()),
     };
@@ -282,26 +294,20 @@ async fn retire(term: Arc<Term>, id: String) {
 }
 
 /// Stores how far the metric rules are evaluated and their samples sent, so that the next evaluator knows what was missed.
-async fn store_checkpoints(term: Arc<Term>) {
+async fn store_checkpoints(term: Arc<Term>, samples: Arc<SampleSenders>) {
     loop {
         sleep(limits::RULE_CHECKPOINT_EVERY).await;
-        let least = |of: fn(&RuleStatus) -> Option<i64>| {
-            let least = term.alerts.statuses.lock().iter().flatten().filter_map(|(_, status)| of(status)).min();
-            least.map(|least| least.min(term.alerts.now()))
-        };
-        let evaluated = least(|status| Some(status.progress?.1 - 1));
-        let written = least(|status| status.written.values().map(|written| written.through).min());
-        for (name, through) in [(Checkpoint::NAME, evaluated), (Checkpoint::OF_REMOTE_WRITE, written)] {
-            let Some(through) = through else { continue };
-            let (version, command) = match term.catalogue().get::<Checkpoint>(name) {
-                Ok(None) => (RaftIndex(0), ClusterCommand::create_object(name, &Checkpoint { through })),
-                Ok(Some(stored))
-                    if stored.value.through < through || term.alerts.is_from_wrong_clock(stored.value.through) =>
-                {
-                    (stored.version, stored.replace(&Checkpoint { through }))
-                }
-                Ok(Some(_)) | Err(_) => continue,
-            };
+        let pending = term.alerts.statuses.lock().iter().flatten().filter_map(|(_, it)| Some(it.progress?.1)).min();
+        let times = [pending.map(|pending| pending - 1), samples.sent_through(None)];
+        for (name, through) in [Checkpoint::NAME, Checkpoint::OF_REMOTE_WRITE].into_iter().zip(times) {
+            let Some(through) = through.map(|through| through.min(term.alerts.now())) else { continue };
+            let catalogue = term.catalogue();
+            // A new rule may be behind the last checkpoint, and a wrong clock may have been far ahead.
+            if catalogue.get::<Checkpoint>(name).is_ok_and(|it| it.is_some_and(|it| it.value.through == through)) {
+                continue;
+            }
+            let (version, command) =
+                (catalogue.version_of::<Checkpoint>(name), catalogue.put(name, &Checkpoint { through }));
             // After a failure, the next evaluator only repeats more.
             drop(term.commit::<Checkpoint>(name, version, command).await);
         }

@@ -1,6 +1,6 @@
 //! Lists, stores and deletes rule groups, on whichever node receives the request.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,6 +11,7 @@ use millpond_core::limits;
 use millpond_core::matcher::Matcher;
 use millpond_core::rules::rule::{Rule, RuleQuery};
 use millpond_core::rules::stored::{self, Checkpoint, Heartbeat, OwnedGroup, StoredGroup};
+use millpond_core::time::nanos;
 
 use super::table::{CompiledGroup, RuleTable};
 use super::{AlertsHandle, RuleFailure};
@@ -159,7 +160,7 @@ impl AlertsHandle {
                 .map_or(&group.selector, |old| &old.value.group.selector)
                 .clone();
             is_narrower.store(!StreamScope(&selector).includes(&group.selector), Ordering::Relaxed);
-            let new = self.prepare(&OwnedGroup { selector, ..group.clone() }, old.as_ref(), &is_match).await?;
+            let new = self.prepare(&OwnedGroup { selector, ..group.clone() }, old.as_ref(), &is_match, &table).await?;
             let command = old.map_or_else(|| ClusterCommand::create_object(&key, &new), |old| old.replace(&new));
             if mode == PutMode::Restore {
                 return Ok(Some(command));
@@ -181,6 +182,7 @@ impl AlertsHandle {
         group: &OwnedGroup,
         old: Option<&Versioned<StoredGroup>>,
         is_match: &[bool],
+        table: &RuleTable,
     ) -> Result<StoredGroup, GroupError> {
         let (old, now) = (old.map(|old| &old.value), self.now());
         let build = |ends: Vec<u64>| {
@@ -196,8 +198,22 @@ impl AlertsHandle {
                 })?);
         }
         let heartbeat = self.context.state.cluster().current().catalogue().get::<Heartbeat>(Checkpoint::NAME);
-        if let (Some(old), Ok(Some(heartbeat))) = (old, heartbeat) {
-            new.take_over(old, heartbeat.value.awaited_from());
+        let (heartbeat, offset) = (heartbeat.ok().flatten().map(|stored| stored.value), nanos(group.spec.query_offset));
+        if let Some(heartbeat) = &heartbeat {
+            let is_own = |rule: &&Arc<Rule>| rule.identity.tenant == group.tenant && rule.waits_for_senders();
+            let mut existing = BTreeMap::new();
+            for rule in table.rules.values().filter(is_own) {
+                let since = existing.entry(&rule.spec.query).or_insert(i64::MAX);
+                *since = rule.origin.since.min(*since);
+            }
+            new.begin_new_rules(old, |rule| {
+                let (query, since) = (stored::query_hash(&group.tenant, rule), existing.get(&rule.query).copied());
+                heartbeat.start_of_moved(query, offset, since, now)
+            });
+        }
+        if let Some(old) = old {
+            let offset = nanos(old.group.spec.query_offset);
+            new.take_over(old, heartbeat.map_or(now, |heartbeat| heartbeat.evaluated_through(offset, now)));
         }
         // A backup holds the group as YAML, which a restore must be able to read.
         if !stored::fits(&new) || group.spec.to_yaml().len() > limits::RULE_GROUP_BYTES_MAX {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use millpond_core::limits;
 use millpond_core::query::QueryError;
 use millpond_core::rules::alerts::{self, Transition, fingerprint};
-use millpond_core::rules::records::{reads_samples, samples_body};
+use millpond_core::rules::records::{reads_samples, samples_body, samples_key};
 use millpond_core::rules::rule::{Rule, RuleQuery, Sample};
 use millpond_core::rules::state::{Evaluated, RuleState};
 use millpond_core::time::nanos;
@@ -27,7 +27,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 const TRANSITIONS_PER_COMMIT: usize = 1_000;
 
 pub(super) fn progress(term: &Term, rule: &Rule) -> (i64, i64) {
-    let first = term.checkpoint.max(rule.origin.since);
+    let first = term.checkpoint.max(rule.origin.since).max(rule.origin.edited_at.unwrap_or(0));
     term.alerts
         .statuses
         .with(&rule.identity.id, |status| status.progress)
@@ -44,7 +44,7 @@ fn set_progress(term: &Term, rule: &Rule, through: i64) {
 pub(super) fn start(term: &Term, rule: &Rule, replaced: &[&Arc<Rule>]) {
     let is_new = term.alerts.statuses.with(&rule.identity.id, |status| status.progress.is_none());
     let stopped = replaced.iter().map(|old| progress(term, old).0).min().filter(|_| is_new);
-    set_progress(term, rule, progress(term, rule).0.max(stopped.unwrap_or(0)));
+    set_progress(term, rule, stopped.map_or(progress(term, rule).0, |stopped| stopped.max(rule.origin.since)));
 }
 
 /// Records that a rule which is being replaced has missed nothing, so that a shorter interval does not make up for the past.
@@ -128,7 +128,12 @@ async fn catch_up(term: &Term, rule: &Arc<Rule>, now: i64) -> Result<(), RuleFai
     }
     let values = evaluated.alerts.iter().map(|alert| (fingerprint(&alert.labels), alert.value)).collect();
     let is_reminder_due = through > state.evaluated_at && state.needs_reminder(through);
-    if !evaluated.transitions.is_empty() || alerts::differ(&evaluated.alerts, &state.alerts) || is_reminder_due {
+    let is_changed = !evaluated.transitions.is_empty() || alerts::differ(&evaluated.alerts, &state.alerts);
+    // The state outlives a deleted rule until its samples are sent, so that every evaluator knows of them.
+    let config = term.alerts.context.config();
+    let is_sent =
+        rule.spec.is_recording && config.cluster.alerts.sample_receivers_of(&rule.identity.tenant).next().is_some();
+    if is_changed || is_reminder_due || is_sent && state.generation == 0 {
         match term.record(&rule.identity, state.generation, Evaluated { at: through, ..evaluated }).await {
             Err(failure) if failure.is_transient() => return Err(failure),
             recorded => outcome = recorded.and(outcome),
@@ -162,11 +167,7 @@ async fn evaluate(
             return Ok(None);
         }
         let Some(body) = body else { return Ok(Some(())) };
-        return term
-            .alerts
-            .store_records(&rule.identity.tenant, &deletes, format!("samples-{}-{at}", rule.origin.samples_id()), body)
-            .await
-            .map(Some);
+        return term.alerts.store_records(&rule.identity.tenant, &deletes, samples_key(rule, at), body).await.map(Some);
     }
     let (mut active, external) = (evaluated.alerts.clone(), term.alerts.external());
     let max = term.alerts.context.config().node.limits.query_series_max as usize;

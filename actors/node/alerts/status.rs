@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::AlertsHandle;
-use super::remote_write::Written;
 use crate::peers::call::PeerRequest;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -33,9 +32,6 @@ pub(super) struct RuleStatus {
     /// Whether the stored state says that the rule keeps failing, once that is known.
     #[serde(skip)]
     pub(super) is_failure_reported: Option<bool>,
-    /// For a recording rule, by receiver.
-    #[serde(skip)]
-    pub(super) written: BTreeMap<String, Written>,
     /// The time through which a metric rule is evaluated, and its next evaluation.
     #[serde(skip)]
     pub(super) progress: Option<(i64, i64)>,
