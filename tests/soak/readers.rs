@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use millpond_api::deletes::DeleteReport;
+use millpond_api::deletes::DeletesReport;
 use millpond_core::random::SeededRng;
 use millpond_store::{Store, StoreErrorKind, StoreOptions};
 use tokio::task::JoinHandle;
@@ -109,7 +109,10 @@ impl Reader {
             Store::open_with_variables(&format!("{}/tier", site.bucket.url()), options, &site.bucket.variables())
                 .unwrap();
         let mut segments = 0;
-        for name in site.bucket.list().await.keys().filter_map(|name| name.strip_prefix("tier/")) {
+        let objects = site.bucket.list().await;
+        let names = objects.keys().filter_map(|name| name.strip_prefix("tier/"));
+        // The key ring is not encrypted with the keys that it holds.
+        for name in names.filter(|name| !name.starts_with("keyring/")) {
             match tier.get(name).await {
                 Ok(content) => self.search(format_args!("the tier's {name}"), content),
                 Err(error) if error.kind() == StoreErrorKind::Missing => {}
@@ -146,8 +149,8 @@ impl Readers {
         wait_until("every delete request is done", ERASURE_TIMEOUT, async || {
             sleep(PAUSE).await;
             let list = operator.attempt(&["delete", "list", "--json"]).await?;
-            let open = list.lines().find(|line| serde_json::from_str::<DeleteReport>(line).unwrap().finished.is_none());
-            open.map_or(Ok(()), |line| Err(line.to_owned()))
+            let DeletesReport { requests, .. } = serde_json::from_str(&list).unwrap();
+            requests.iter().find(|it| it.finished.is_none()).map_or(Ok(()), |open| Err(format!("{open:?}")))
         })
         .await;
         reader.read_all("the final read", &operator).await;
@@ -155,7 +158,7 @@ impl Readers {
         reader.search_tier(site).await;
         for tenant in TENANTS {
             let rules = operator.run(&["rules", "list", "--json", "--tenant", tenant]).await;
-            if rules.matches(r#""health":"ok""#).count() != 3 {
+            if rules.replace(' ', "").matches(r#""health":"ok""#).count() != 3 {
                 reader.ledger.violation(format!("a rule of {tenant} fails: {rules}"));
             }
         }
