@@ -218,6 +218,17 @@ async fn imported_records_keep_sixteen_labels_pass_the_pipeline_and_reach_no_mat
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_import_stops_before_a_pipeline_takes_a_record_out_of_its_selector() {
+    let (world, start) = (cluster(1, "").await, days_ago(2));
+    let (file, url) = (world.path_of("pipeline.toml"), loki::start(vec![pod_entry(start, 0, "old")], 5_000).await);
+    for (label, code, wanted) in [("job", 1, "changes or removes the label `job`"), ("team", 0, "imported 1 record;")] {
+        fs::write(&file, format!("stages = [{{ kind = 'labels', set = {{ {label} = 'other' }} }}]")).unwrap();
+        world.run(&["pipeline", "apply", &file, "--tenant", "acme", "--node", &world.url(1)]).await;
+        assert_has(&Import::loki(&world, &world.url(1), &url, start).exits_with(code).await, wanted);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_whose_key_has_expired_is_resent_only_if_the_target_lacks_it() {
     let (world, start) = (cluster(1, "").await, days_ago(5));
     let entries: Vec<Entry> = (0..40).map(|at| pod_entry(start + at as i64 / 10 * DAY, at, at)).collect();

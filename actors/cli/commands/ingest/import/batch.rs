@@ -45,8 +45,8 @@ pub(super) struct Batch {
 
 /// A record within the target's limits.
 pub(super) struct FittedRecord {
-    labels: Labels,
-    record: Record,
+    pub(super) labels: Labels,
+    pub(super) record: Record,
     is_truncated: bool,
     is_reshaped: bool,
     moved_labels: Vec<String>,

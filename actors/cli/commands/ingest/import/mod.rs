@@ -14,6 +14,7 @@ mod elasticsearch;
 mod indices;
 mod logql;
 mod loki;
+mod pipeline;
 mod reader;
 mod source;
 mod split;
@@ -189,8 +190,15 @@ impl Import<'_> {
     /// Copies the records after the cursor, and returns the source for the comparison.
     async fn copy(&mut self, source: Source) -> Result<Source> {
         let (sender, batches) = mpsc::channel(BATCHES_AHEAD_MAX);
-        let reader =
-            Reader::new(source, self.state.cursor.clone(), self.state.range.end, self.args, self.announced.is_some());
+        let pipeline = self.target.pipeline_check(self.state.range.end).await?;
+        let reader = Reader::new(
+            source,
+            self.state.cursor.clone(),
+            self.state.range.end,
+            self.args,
+            self.announced.is_some(),
+            pipeline,
+        );
         let reading = tokio::spawn(reader.run(sender));
         let (began, before, mut bar) = (Instant::now(), self.state.stored(), ProgressReporter::in_percent("import"));
         let sent = self.send_all(batches, &mut bar).await;
@@ -199,7 +207,7 @@ impl Import<'_> {
         let source = reading.await?;
         self.state.is_read = source.is_ok();
         self.file.save(&self.state)?;
-        let source = source.context("reading the source")?;
+        let source = source.context("copying from the source")?;
         let (records, took) = (self.state.stored() - before, began.elapsed().as_secs_f64());
         eprintln!("copied {} in {took:.1} s", pluralize(records, "records"));
         Ok(source)

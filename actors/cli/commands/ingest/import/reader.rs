@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use super::args::CommonArgs;
 use super::batch::{Batch, BatchBuilder};
 use super::days::TimeRange;
+use super::pipeline::PipelineCheck;
 use super::source::{Page, Source, SourceRecord};
 use crate::cluster::Backoff;
 
@@ -33,13 +34,21 @@ pub(super) struct Reader {
     /// How many more records of each identity to skip at `cursor.time`.
     to_skip: BTreeMap<u64, u32>,
     builder: BatchBuilder,
+    pipeline: Option<PipelineCheck>,
     patience: Duration,
 }
 
 impl Reader {
-    pub(super) fn new(source: Source, cursor: Cursor, end: i64, args: &CommonArgs, is_upgraded: bool) -> Self {
+    pub(super) fn new(
+        source: Source,
+        cursor: Cursor,
+        end: i64,
+        args: &CommonArgs,
+        is_upgraded: bool,
+        pipeline: Option<PipelineCheck>,
+    ) -> Self {
         let builder = BatchBuilder::new(args.labels.clone(), source.selector(), args.rate, is_upgraded);
-        Self { source, cursor, end, to_skip: BTreeMap::new(), builder, patience: args.patience }
+        Self { source, cursor, end, to_skip: BTreeMap::new(), builder, pipeline, patience: args.patience }
     }
 
     /// Queues each batch with the cursor after it, until the range ends or the queue is closed.
@@ -86,6 +95,7 @@ impl Reader {
     async fn add(&mut self, record: SourceRecord, batches: &mpsc::Sender<(Batch, Cursor)>) -> Result<()> {
         let (position, identity) = (record.position, record.identity);
         let record = self.builder.fit(record);
+        self.pipeline.iter().try_for_each(|pipeline| pipeline.check(&record.labels, &record.record))?;
         if !self.builder.has_room_for(&record) {
             self.flush(batches).await?;
         }

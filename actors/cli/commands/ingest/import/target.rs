@@ -7,6 +7,7 @@ use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use millpond_api::access::TokenReport;
 use millpond_api::backup::BackupReport;
+use millpond_api::pipelines::{PIPELINE_PATH, PipelineReport};
 use millpond_api::rules::{IMPORT_NOTICE_PATH, ImportNotice, RULES_PATH, RulesReport, Success};
 use millpond_core::access::{Role, SINGLE_TENANT};
 use millpond_core::protocol::LENIENT_HEADER;
@@ -17,6 +18,7 @@ use super::args::CommonArgs;
 use super::batch::Batch;
 use super::days::TimeRange;
 use super::logql;
+use super::pipeline::PipelineCheck;
 use super::source::rejection;
 use crate::cluster::ClusterClient;
 use crate::commands::fetch_json;
@@ -108,6 +110,17 @@ impl Target {
             serde_json::from_slice(&response.body).map_err(|_| rejection(&path, &response))?;
         let rules = report.data.groups.iter().flat_map(|group| &group.rules).filter_map(|rule| rule.alerting.as_ref());
         Ok(rules.filter(|rule| rule.is_match_rule).count() as u64)
+    }
+
+    /// Nodes that predate pipelines have none.
+    pub(super) async fn pipeline_check(&self, end: i64) -> Result<Option<PipelineCheck>> {
+        let response = self.writer.request(Method::GET, PIPELINE_PATH, &[], Bytes::new()).await?;
+        if response.status == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        let report: PipelineReport =
+            serde_json::from_slice(&response.body).map_err(|_| rejection(PIPELINE_PATH, &response))?;
+        PipelineCheck::new(&report.source, &self.selector, end)
     }
 
     /// Stores a batch on a majority of replicas. Fails unless each record is either stored or rejected for good.
