@@ -41,9 +41,6 @@ pub struct TopicRequest {
 pub struct TopicChange {
     pub tenant: String,
     pub name: String,
-    /// The format after a `PUT`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub format: Option<TopicFormat>,
     pub changed: bool,
     pub unconfirmed_nodes: Vec<u64>,
 }

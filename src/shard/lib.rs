@@ -408,10 +408,9 @@ impl Shard {
     fn admit(&mut self, sub: &SubBatch) -> SubBatchOutcome {
         if !sub.batch.is_empty() && self.keys.get(sub.key, sub.part).is_none() {
             let Ok(l0) = EncodedBatch::open(sub.batch.clone()) else { return SubBatchOutcome::Malformed };
-            let (streams, options) = (l0.streams(), self.options_for(sub));
             // Known streams go on although the limit was lowered.
-            if !self.streams.admit(streams, self.time, &options)
-                && self.streams.admit_each(streams, self.time, &options).contains(&false)
+            if !self.streams.has_all(l0.streams())
+                && !self.streams.admit(l0.streams(), self.time, &self.options_for(sub))
             {
                 self.unsealed_claims += 1;
                 return SubBatchOutcome::TooManyStreams;

@@ -74,6 +74,12 @@ impl ActiveStreams {
         streams.iter().map(admit).collect()
     }
 
+    pub(super) fn has_all(&self, streams: &[Stream]) -> bool {
+        streams
+            .iter()
+            .all(|stream| self.tenants.get(&stream.tenant).is_some_and(|known| known.contains_key(&stream.labels)))
+    }
+
     /// Returns copies of `streams` that point to the active streams' label sets, so that many in-memory batches store each set only once.
     pub(super) fn share_labels(&self, streams: &[Stream]) -> Vec<Stream> {
         let known = |stream: &Stream| {

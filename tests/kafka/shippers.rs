@@ -242,6 +242,23 @@ async fn a_beats_batch_that_is_resent_until_the_stream_limit_is_raised_is_stored
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_beats_batch_takes_no_stream_and_a_lowered_limit_fails_no_stored_batch() {
+    let (world, listener) = start("", "").await;
+    let (mut connection, node) = (listener.connect().await, world.url(1));
+    world.run(&["topic", "set", "beats", "--format", "beats", "--node", &node]).await;
+    world.run(&["tenant", "set", "fake", "--streams", "2", "--node", &node]).await;
+    produce(&mut connection, "first", &["text"]).await.unwrap();
+    let events = ["a", "b"].map(|host| json!({"host": {"name": host}, "message": "up"}).to_string());
+    assert_eq!(
+        produce(&mut connection, "beats", &[&events[0], &events[1]]).await,
+        Err(ErrorCode::PolicyViolation as i16)
+    );
+    assert_eq!(produce(&mut connection, "second", &["text"]).await, Ok(1));
+    world.run(&["tenant", "set", "fake", "--streams", "1", "--node", &node]).await;
+    assert_eq!(produce(&mut connection, "second", &["text"]).await, Ok(2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_beats_event_from_a_pod_keeps_its_members_with_or_without_a_message() {
     let (world, listener) = start("", "").await;
     world.run(&["topic", "set", "beats", "--format", "beats", "--node", &world.url(1)]).await;

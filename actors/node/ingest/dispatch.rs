@@ -260,7 +260,7 @@ impl IngestDispatcher {
             let sequence = self.next_id();
             // If the batch has a stream limit, use the Raft command that can reject individual streams, because only it carries that
             // limit. Every cluster version with tenant limits supports that command.
-            let allow_partial = part.streams_max.is_some() || is_whole;
+            let allow_partial = part.streams_max.is_some();
             let is_admission = is_whole && part.part == 0;
             self.queues.entry(shard).or_default().put(QueuedShardBatch {
                 sequence,
@@ -382,9 +382,7 @@ impl IngestDispatcher {
                 self.effects.push(Effect::Duplicate);
                 let open = self.requests.get_mut(&request)?;
                 open.was_duplicate |= !carried.is_resent;
-                // Under a lowered limit, a part counts as stored in part although all its streams were admitted.
-                open.over_stream_limit.on_earlier_attempt |=
-                    matches!(outcome, SubBatchOutcome::KnownInPart { .. }) && !open.is_whole;
+                open.over_stream_limit.on_earlier_attempt |= matches!(outcome, SubBatchOutcome::KnownInPart { .. });
                 open.failure_if_incomplete()
             }
             SubBatchOutcome::Gap => match self.requests.get(&request)?.resend_after_gap(shard, carried.clone()) {
@@ -429,8 +427,11 @@ impl IngestDispatcher {
             SubBatchOutcome::Claimed { .. } => Some(IngestStatus::Unavailable(SHARDS_ADDED)),
             SubBatchOutcome::Malformed => Some(IngestStatus::Unavailable(CORRUPTED)),
         };
-        if let (0, SubBatchOutcome::Stored { first, .. } | SubBatchOutcome::Known { first }) =
-            (carried.part.part, outcome)
+        // Under a lowered limit, a part counts as stored in part although none of its streams is refused.
+        if let SubBatchOutcome::Stored { first, .. }
+        | SubBatchOutcome::StoredInPart { first, .. }
+        | SubBatchOutcome::Known { first } = outcome
+            && carried.part.part == 0
         {
             self.requests.get_mut(&request)?.first_offset = Some(first);
         }

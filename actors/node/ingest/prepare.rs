@@ -29,7 +29,9 @@ use millpond_core::block::l0::BatchEncoder;
 use millpond_core::deletion::newest_timestamp;
 use millpond_core::id::{ClusterVersion, IdempotencyKey, ShardId};
 use millpond_core::label::Labels;
-use millpond_core::limits::{PIPELINE_TIME_PER_MIB, RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, STREAM_TTL};
+use millpond_core::limits::{
+    PIPELINE_TIME_PER_MIB, RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, STREAM_TTL, STREAMS_PER_TENANT_RAISED_MAX,
+};
 use millpond_core::normalize::take_message_key;
 use millpond_core::pipelines::{Pace, Pipeline, PipelineCounts};
 use millpond_core::protocol::kafka::{TOPIC_LABEL, line_bytes_max};
@@ -181,7 +183,12 @@ impl SplitIngestRequest {
                     reaches: whole.reaches.filter(|_| part as usize + 1 == count),
                     ..whole
                 });
-                let (part, streams_max) = (part + u32::from(request.is_whole), rules.streams_max);
+                // The admission decides for all parts, even if a new pipeline gives their retry other streams.
+                let (part, streams_max) = if request.is_whole {
+                    (part + 1, Some(STREAMS_PER_TENANT_RAISED_MAX))
+                } else {
+                    (part, rules.streams_max)
+                };
                 request.parts.push((shard, SubBatch { key, body, part, restored, streams_max, batch, sequence }));
                 if request.is_whole {
                     labels.extend(streams.into_iter().map(|stream| stream.labels));

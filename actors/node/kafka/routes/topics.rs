@@ -74,13 +74,11 @@ pub(super) async fn put(kafka: KafkaHandle, request: Request) -> Result<Response
         Ok(is_changed.then(|| cluster.within_quota(limited, cluster.catalogue().put(&object, &topic))))
     };
     let changed = update_catalogue(&kafka.context, before, decide).await?;
-    let kept = kafka.context.state.cluster().current().catalogue().get::<KnownTopic>(&object).map_err(unavailable)?;
-    let (KnownTopic { tenant, name, .. }, format) =
-        (topic, kept.filter(|_| !changed).map_or(format, |it| it.value.format));
+    let KnownTopic { tenant, name, .. } = topic;
     let detail = format!("set the topic {name} of tenant {tenant} to {format}");
     // A restore would wait for an absent node with each of its topics.
     let unconfirmed_nodes = if is_restore { Vec::new() } else { unconfirmed_nodes(&kafka.context).await? };
-    Ok(audited(&TopicChange { tenant, name, format: Some(format), changed, unconfirmed_nodes }, detail))
+    Ok(audited(&TopicChange { tenant, name, changed, unconfirmed_nodes }, detail))
 }
 
 pub(super) async fn delete(kafka: KafkaHandle, request: Request) -> Result<Response, RequestError> {
@@ -101,5 +99,5 @@ pub(super) async fn delete(kafka: KafkaHandle, request: Request) -> Result<Respo
     let changed = update_catalogue(&kafka.context, before, decide).await?;
     let unconfirmed_nodes = unconfirmed_nodes(&kafka.context).await?;
     let detail = format!("delete the topic {name} of tenant {tenant}");
-    Ok(audited(&TopicChange { tenant, name, format: None, changed, unconfirmed_nodes }, detail))
+    Ok(audited(&TopicChange { tenant, name, changed, unconfirmed_nodes }, detail))
 }

@@ -268,6 +268,7 @@ async fn restore_settings(
         topics::restore(target, &saved.topics).await?;
         progress.topics = true;
     }
+    topics::warn_of_other_formats(target, &saved.topics).await;
     if !saved.searches.is_empty() && !progress.searches {
         searches::restore(target, &saved.searches).await?;
         progress.searches = true;

@@ -1,9 +1,11 @@
 //! Restores Kafka's topics.
 
 use anyhow::{Context as _, Result};
+use bytes::Bytes;
 use hyper::Method;
-use millpond_api::kafka::{TOPICS_PATH, TopicChange, TopicRequest};
+use millpond_api::kafka::{ListedTopic, TOPICS_PATH, TopicChange, TopicList, TopicRequest};
 use millpond_core::kafka::topic::KnownTopic;
+use millpond_core::protocol::kafka::TopicFormat;
 
 use super::RestoreTarget;
 use super::access::names;
@@ -21,13 +23,27 @@ pub(super) async fn restore(target: &RestoreTarget, saved: &[KnownTopic]) -> Res
         let change =
             change.with_context(|| format!("cannot restore the topic {}", names([&format!("{tenant}/{name}")])))?;
         restored += usize::from(change.changed);
-        if let Some(kept) = change.format.filter(|kept| kept != format) {
-            let (topic, [name, tenant]) = (names([&format!("{tenant}/{name}")]), [name, tenant].map(|it| escaped(it)));
+    }
+    Ok(say!("topics: restored {restored} of {}", saved.len())?)
+}
+
+/// Names the topics that the cluster decodes otherwise than the backup's did. A running client may have created the Collector's.
+pub(super) async fn warn_of_other_formats(target: &RestoreTarget, saved: &[KnownTopic]) {
+    // A cluster that predates formats has no list.
+    let present = target.request_json::<TopicList>(Method::GET, TOPICS_PATH, &[], Bytes::new()).await;
+    for ListedTopic { tenant, name, format } in present.into_iter().flat_map(|list| list.topics) {
+        let before = saved.iter().find(|topic| topic.tenant == tenant && topic.name == name).map(|topic| topic.format);
+        let (origin, before) = match before {
+            Some(before) => ("in the backup", before),
+            None if saved.is_empty() && name == KnownTopic::OF_COLLECTOR => ("in a backup of 0.2.0", TopicFormat::Raw),
+            None => continue,
+        };
+        if format != before {
+            let (name, tenant) = (escaped(&name), escaped(&tenant));
             eprintln!(
-                "warning: the topic {topic} was {format} in the backup, but this cluster already decodes it as {kept}; to change that, run \
-                 `millpond topic set {name} --format {format} --tenant {tenant}`"
+                "warning: the topic {name} is {before} {origin}, but this cluster already decodes it as {format}; to change that, run \
+                 `millpond topic set {name} --format {before} --tenant {tenant}`"
             );
         }
     }
-    Ok(say!("topics: restored {restored} of {}", saved.len())?)
 }
