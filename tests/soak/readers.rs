@@ -169,9 +169,9 @@ impl Readers {
         site.bucket.give_to(restored.cluster.node(1));
         restored.cluster.node(1).executable = operator.command(&[]).as_std().get_program().into();
         restored.start_all().await;
-        let operator = operator.with("MILLPOND_URL", restored.url(1));
+        let (url, operator) = (restored.url(1), operator.with("MILLPOND_URL", restored.url(1)));
         let (from, key) = (format!("{}/backups", site.bucket.url()), site.world.path_of("master.key"));
-        operator.attempt(&["restore", "--from", &from, "--key-file", &key]).await.unwrap();
+        operator.attempt(&["restore", "--from", &from, "--key-file", &key, "--node", &url]).await.unwrap();
         reader.read_all("the restored cluster", &operator).await;
         reader.search_nodes(&restored);
     }
