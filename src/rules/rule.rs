@@ -21,7 +21,7 @@ use crate::matches::OVERFLOW_LABEL;
 use crate::schedule::Schedule;
 use crate::silence::Silence;
 use crate::spec::RuleSpec;
-use crate::stored::{RuleOrigin, StoredGroup, serialize};
+use crate::stored::{RuleOrigin, StoredGroup, query_hash, serialize};
 use crate::{LabelMap, shortened};
 
 pub const ALERT_NAME_LABEL: &str = "alertname";
@@ -213,9 +213,8 @@ impl Rule {
         matches!(self.query, RuleQuery::Match { .. })
     }
 
-    /// Returns false for a metric rule that reads no records, such as `vector(1)`, and for a match rule.
-    pub fn waits_for_senders(&self) -> bool {
-        matches!(&self.query, RuleQuery::Metric(expr) if !expr.ranges().is_empty())
+    pub fn query_hash(&self) -> u64 {
+        query_hash(&self.identity.tenant, &self.identity.selector, &self.spec)
     }
 
     /// Returns the query in LogQL.

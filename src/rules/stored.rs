@@ -3,7 +3,7 @@
 //! Groups and states are MessagePack with field names, compressed with zstd, because their texts and labels repeat. Their names start with
 //! a hash of the tenant, so a tenant's objects can be listed without decoding others.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io::Read as _;
 
 use millpond_base::limits;
@@ -35,7 +35,7 @@ pub struct OwnedGroup {
 pub struct RuleOrigin {
     /// The name of the rule's state in the catalogue. It is never reused.
     pub id: String,
-    /// The rule is not evaluated for earlier times.
+    /// The rule is not evaluated for earlier times, except in the place of a predecessor.
     pub since: i64,
     /// For a match rule, the end of each shard when the rule was stored. It alerts on the records from there on.
     pub offsets: Option<Vec<u64>>,
@@ -48,14 +48,19 @@ pub struct RuleOrigin {
     /// The `query_offset` with which that id began, if it has changed since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_offset: Option<i64>,
-    /// The time through which the rule was evaluated before its last edit. A new evaluator must not repeat that with the new definition.
+    /// When the rules began that this one may stand for: those that it replaced in its group, or that had its query in another.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub edited_at: Option<i64>,
+    pub continues_from: Option<i64>,
 }
 
 impl RuleOrigin {
     pub fn samples_id(&self) -> &str {
         self.samples_id.as_ref().unwrap_or(&self.id)
+    }
+
+    /// Returns when the rule or its predecessors began. Only the evaluator knows where those have stopped.
+    pub fn lineage_since(&self) -> i64 {
+        self.continues_from.map_or(self.since, |earlier| earlier.min(self.since))
     }
 
     fn is_metric_rule_missing_in(&self, others: &[Self]) -> bool {
@@ -98,35 +103,11 @@ pub struct Heartbeat {
     pub at: i64,
     /// The start and the end of each.
     pub outages: Vec<(i64, i64)>,
-    /// The [`query_hash`] of each rule that waits for those, or did until it was deleted.
-    #[serde(default)]
-    pub queries: BTreeSet<u32>,
 }
 
-impl Heartbeat {
-    /// An old heartbeat means an outage that it does not name yet, or else that there are no metric rules.
-    fn is_current(&self, now: i64) -> bool {
-        now.saturating_sub(self.at) <= 2 * nanos(limits::RULE_HEARTBEAT_EVERY)
-    }
-
-    /// Returns the time through which the rules with this `query_offset` are evaluated, as far as outages decide that.
-    pub fn evaluated_through(&self, query_offset: i64, now: i64) -> i64 {
-        let latest = if self.is_current(now) { now } else { self.at };
-        self.outages.iter().map(|(start, _)| start.saturating_add(query_offset)).fold(latest, i64::min)
-    }
-
-    /// Returns the time at which a rule begins that may be another one, moved from another group. That is where the other one waits.
-    /// `existing_since` is when the oldest rule with its query began, if the tenant still has one.
-    pub fn start_of_moved(&self, query: u32, query_offset: i64, existing_since: Option<i64>, now: i64) -> i64 {
-        let through = self.evaluated_through(query_offset, now);
-        let since = existing_since.or((self.is_current(now) && self.queries.contains(&query)).then_some(through));
-        since.map_or(now, |since| since.max(through))
-    }
-}
-
-/// Identifies a rule across groups and names.
-pub fn query_hash(tenant: &str, rule: &RuleSpec) -> u32 {
-    xxh3_64(&serialize(&(tenant, &rule.query))) as u32
+/// Identifies a metric rule across groups and names.
+pub fn query_hash(tenant: &str, selector: &[Matcher], rule: &RuleSpec) -> u64 {
+    xxh3_64(&serialize(&(tenant, selector, &rule.query)))
 }
 
 impl CatalogueValue for Heartbeat {
@@ -226,50 +207,34 @@ impl StoredGroup {
                     silence,
                     samples_id: None,
                     first_offset: None,
-                    edited_at: None,
+                    continues_from: None,
                 }
             })
         });
         Self { origins: origins.collect(), group }
     }
 
-    /// Lets each metric rule that `old` does not have begin no later than `start` says.
-    pub fn begin_new_rules(&mut self, old: Option<&Self>, start: impl Fn(&RuleSpec) -> i64) {
-        let (earlier, rules) = (old.map_or(&[][..], |old| &old.origins), self.group.spec.rules.iter());
-        for (rule, origin) in rules.zip(&mut self.origins).filter(|(_, it)| it.is_metric_rule_missing_in(earlier)) {
-            origin.since = origin.since.min(start(rule));
-        }
-    }
-
-    /// Lets the metric rules go on where those of `old` are `evaluated_through`, so that an edit neither skips nor repeats an evaluation.
-    pub fn take_over(&mut self, old: &Self, evaluated_through: i64) {
-        if old.group.selector != self.group.selector {
-            return;
-        }
-        let (before, after) = (&old.group.spec, &self.group.spec);
-        let (mut removed, kept): (Vec<_>, Vec<_>) = (before.rules.iter().zip(&old.origins))
-            .partition(|(_, origin)| origin.is_metric_rule_missing_in(&self.origins));
-        // Their last evaluation may still be running. Unless it is new, the evaluator knows that.
-        let earliest = evaluated_through.saturating_sub(nanos(limits::RULE_HEARTBEAT_EVERY));
-        let since = removed.iter().map(|(_, origin)| origin.since.max(earliest)).min();
-        let is_group_edited = (before.interval, before.query_offset, &before.labels)
-            != (after.interval, after.query_offset, &after.labels);
-        for (rule, origin) in after.rules.iter().zip(&mut self.origins).filter(|(_, origin)| origin.offsets.is_none()) {
-            let predecessor = if let Some((earlier, same)) = kept.iter().find(|(_, it)| it.id == origin.id) {
-                origin.edited_at =
-                    origin.edited_at.max((is_group_edited || *earlier != rule).then_some(evaluated_through));
-                *same
-            } else {
-                origin.since = since.map_or(origin.since, |since| since.min(origin.since));
-                origin.edited_at = since.map(|_| evaluated_through);
+    /// Links the new metric rules to their predecessors: those of `old` that are gone, and those in `others`, which has the start of each
+    /// [`query_hash`]. An edit or a move then skips no evaluation that was waiting, and stores no sample twice.
+    pub fn take_over(&mut self, old: Option<&Self>, others: &BTreeMap<u64, i64>) {
+        let OwnedGroup { tenant, selector, spec, .. } = &self.group;
+        let old = old.filter(|old| old.group.selector == *selector);
+        let earlier = old.into_iter().flat_map(|old| old.group.spec.rules.iter().zip(&old.origins));
+        let (mut removed, kept): (Vec<_>, Vec<_>) =
+            earlier.partition(|(_, it)| it.is_metric_rule_missing_in(&self.origins));
+        let replaced_since = removed.iter().map(|(_, origin)| origin.lineage_since()).min();
+        let old_offset = old.map(|old| old.group.spec.query_offset).filter(|offset| *offset != spec.query_offset);
+        for (rule, origin) in spec.rules.iter().zip(&mut self.origins).filter(|(_, origin)| origin.offsets.is_none()) {
+            if kept.iter().all(|(_, it)| it.id != origin.id) {
+                let moved_since = others.get(&query_hash(tenant, selector, rule)).copied();
+                origin.continues_from = replaced_since.into_iter().chain(moved_since).min();
                 let same =
                     removed.iter().position(|(it, _)| rule.is_recording && it.is_recording && it.name == rule.name);
                 let Some((_, replaced)) = same.map(|at| removed.remove(at)) else { continue };
-                origin.samples_id = Some(replaced.samples_id().to_owned());
-                replaced
-            };
-            let is_shifted = rule.is_recording && before.query_offset != after.query_offset;
-            origin.first_offset = predecessor.first_offset.or(is_shifted.then(|| nanos(before.query_offset)));
+                (origin.samples_id, origin.first_offset) =
+                    (Some(replaced.samples_id().to_owned()), replaced.first_offset);
+            }
+            origin.first_offset = origin.first_offset.or(old_offset.filter(|_| rule.is_recording).map(nanos));
         }
     }
 }

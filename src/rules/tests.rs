@@ -22,7 +22,7 @@ use crate::rule::{External, Rule, Sample};
 use crate::schedule::Schedule;
 use crate::silence::Silence;
 use crate::state::{Destination, Evaluated, RuleState};
-use crate::stored::{OwnedGroup, StoredGroup};
+use crate::stored::{OwnedGroup, StoredGroup, query_hash};
 
 const MINUTE: i64 = 60_000_000_000;
 const COUNT: &str = r#"sum by (app) (count_over_time({env="prod"} |= "error" [5m])) > 0"#;
@@ -489,52 +489,34 @@ fn the_first_samples_of_a_new_rule_with_an_offset_do_not_count_as_sent() {
 }
 
 #[test]
-fn only_a_rule_that_replaces_another_begins_at_the_outage_that_it_waited_for() {
+fn a_rule_continues_those_that_it_replaces_or_whose_query_and_selector_it_has() {
     let store = |old: Option<&StoredGroup>, now, names: &[&str]| {
-        let rules = Vec::from_iter(names.iter().map(|name| format!("{{alert: {name}, expr: vector(1)}}"))).join(", ");
+        let rules =
+            Vec::from_iter(names.iter().map(|name| format!("{{alert: A{name}, expr: vector({name})}}"))).join(", ");
         StoredGroup::new(owned(&format!("{{name: g, rules: [{rules}]}}")), old, now, vec![None; names.len()])
     };
-    let (old, margin) = (store(None, 10, &["A"]), millpond_base::time::nanos(limits::RULE_HEARTBEAT_EVERY));
-    for (names, awaited_from, expected) in
-        [(&["B"][..], 50, &[50][..]), (&["B"], 5, &[10]), (&["A", "B"], 50, &[10, 90])]
-    {
+    let (old, elsewhere) = (store(None, 10, &["1"]), store(None, 5, &["3", "4"]).group.spec.rules);
+    let selector = millpond_query::parser::parse_selector(r#"{team="b"}"#).unwrap();
+    let others =
+        [(query_hash("acme", &[], &elsewhere[0]), 5), (query_hash("acme", &selector, &elsewhere[1]), 5)].into();
+    for (names, expected) in [(&["2"][..], &[10][..]), (&["1", "2", "3", "4"], &[10, 90, 5, 90])] {
         let mut new = store(Some(&old), 90, names);
-        new.take_over(&old, awaited_from + margin);
-        assert_eq!(Vec::from_iter(new.origins.iter().map(|origin| origin.since)), expected);
+        new.take_over(Some(&old), &others);
+        assert_eq!(Vec::from_iter(new.origins.iter().map(|origin| origin.lineage_since())), expected);
     }
 }
 
 #[test]
-fn a_rule_begins_at_an_outage_only_if_one_with_its_query_may_be_waiting() {
-    let (now, outage) = (60 * MINUTE, vec![(50 * MINUTE, 59 * MINUTE)]);
-    for (at, outages, query, offset, existing_since, minute) in [
-        (now - 1, Vec::new(), 1, 0, Some(0), 60),
-        (now - 1, outage.clone(), 1, 0, None, 50),
-        (now - 1, outage.clone(), 1, 3, None, 53),
-        (now - 1, outage.clone(), 1, 20, Some(0), 60),
-        (now - 1, outage.clone(), 2, 0, None, 60),
-        (40 * MINUTE, Vec::new(), 2, 0, Some(0), 40),
-        (40 * MINUTE, Vec::new(), 2, 0, Some(55 * MINUTE), 55),
-        (59 * MINUTE, outage, 1, 0, None, 60),
-    ] {
-        let heartbeat = crate::stored::Heartbeat { at, outages, queries: [1].into() };
-        assert_eq!(heartbeat.start_of_moved(query, offset * MINUTE, existing_since, now), minute * MINUTE);
-    }
-}
-
-#[test]
-fn an_edit_marks_the_rules_that_it_changes_and_keeps_the_key_of_each_sample_time() {
-    let store = |old: Option<&StoredGroup>, now, offset: &str, value: u8| {
-        let rules = format!("[{{record: m, expr: vector(1)}}, {{alert: A, expr: vector({value})}}]");
+fn a_sample_time_keeps_its_key_whatever_becomes_of_the_offset() {
+    let store = |old: Option<&StoredGroup>, now, offset: &str, label: u8| {
+        let rules = format!("[{{record: m, expr: vector(1), labels: {{v: '{label}'}}}}]");
         let group = owned(&format!("{{name: g, query_offset: {offset}, rules: {rules}}}"));
-        let mut new = StoredGroup::new(group, old, now, vec![None; 2]);
-        old.into_iter().for_each(|old| new.take_over(old, now));
+        let mut new = StoredGroup::new(group, old, now, vec![None]);
+        new.take_over(old, &[].into());
         new
     };
     let first = store(None, 1, "1m", 1);
-    let second = store(Some(&first), 2, "1m", 2);
-    assert_eq!(Vec::from_iter(second.origins.iter().map(|origin| origin.edited_at)), [None, Some(2)]);
-    let last = store(Some(&store(Some(&second), 3, "5m", 2)), 4, "3m", 2);
+    let last = store(Some(&store(Some(&first), 2, "5m", 1)), 3, "3m", 2);
     let key = |group, at| crate::records::samples_key(&Rule::all_of(group).unwrap()[0], at);
     // This is also the key that 0.2.0 gives it.
     assert_eq!(key(&first, 11 * MINUTE), format!("samples-{}-{}", first.origins[0].id, 11 * MINUTE));
@@ -546,7 +528,7 @@ fn a_relabelled_recording_rule_stores_its_samples_under_the_first_id() {
     let store = |old: Option<&StoredGroup>, now| {
         let group = owned(&format!("{{name: g, rules: [{{record: m, expr: vector(1), labels: {{v: '{now}'}}}}]}}"));
         let mut new = StoredGroup::new(group, old, now, vec![None]);
-        old.into_iter().for_each(|old| new.take_over(old, now));
+        new.take_over(old, &[].into());
         new
     };
     let first = store(None, 1);

@@ -57,6 +57,36 @@ async fn after_an_outage_rules_wait_for_a_sender_that_has_buffered_and_then_noti
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restart_after_an_edit_does_not_evaluate_the_past_with_the_new_rule_even_while_others_wait() {
+    let rule = |name: &str, most: u8| json!({"alert": name, "expr": format!("count_over_time({{service_name=`{name}`}}[2s]) > {most}")});
+    let run = async |others_wait: bool| {
+        let receivers = Receivers::start().await;
+        let mut world = single_node(&receivers.table("hook", "webhook")).await;
+        if others_wait {
+            world.put_group(1, &group("old", &[rule("waiting", 0)])).await;
+            wait_for_time(now() + 3 * SECOND).await;
+            world.cluster.node(1).kill().unwrap();
+            world.start_node(1).await;
+        }
+        world.put_group(1, &group("g", &[rule("earlier", 5), rule("later", 0)])).await;
+        push(&world, [("earlier".to_owned(), now())].into_iter()).await;
+        wait_for_time(now() + 5 * SECOND).await;
+        world.put_group(1, &group("g", &[rule("earlier", 0), rule("later", 0)])).await;
+        wait_for_time(now() + 3 * SECOND).await;
+        world.cluster.node(1).kill().unwrap();
+        world
+            .cluster
+            .set_cluster_settings(&format!("[alerts]\nsender_wait = '0s'\n{}", receivers.table("hook", "webhook")))
+            .unwrap();
+        world.start_node(1).await;
+        push(&world, [("later".to_owned(), now() + 2 * SECOND)].into_iter()).await;
+        receivers.wait_for_text("hook", "later").await;
+        assert_eq!(statuses(&receivers.requests("hook"), "earlier"), [""; 0], "{others_wait}");
+    };
+    tokio::join!(run(false), run(true));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_rule_whose_receiver_is_down_is_not_late() {
     let receivers = Receivers::start().await;
     receivers.set_reply("hook", Reply::Status(500));

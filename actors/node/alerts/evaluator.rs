@@ -1,7 +1,8 @@
 //! `alerts/evaluator`: while its node leads the metadata group, keeps one task running for each piece of work in the catalogue.
 //!
 //! There is a task for the metric rules of each group, for each match rule, for each destination that a rule must notify, for each receiver
-//! of a tenant's samples, and for each deleted rule that still has a state. All stop when the leadership ends. A panic in any of them restarts the actor.
+//! of a tenant's samples, and for each deleted rule that still has a state. All stop when the leadership ends. A panic in any of them
+//! restarts the actor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,13 +11,14 @@ use millpond_core::cluster::Catalogue;
 use millpond_core::consensus::RaftRole;
 use millpond_core::id::{RaftIndex, ShardId};
 use millpond_core::rules::message::ReceiverKind;
-use millpond_core::rules::rule::{Rule, RuleIdentity};
+use millpond_core::rules::rule::RuleIdentity;
 use millpond_core::rules::state::{Destination, Evaluated, RuleState};
 use millpond_core::rules::stored::{Checkpoint, Heartbeat, StoredGroup};
 use millpond_core::{limits, mutant};
 use tokio::sync::{Notify, watch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
+use super::lineage::Predecessors;
 use super::match_rules::{self, ShardEnds};
 use super::remote_write::SampleSenders;
 use super::status::{RuleStatuses, StateCounts};
@@ -116,6 +118,7 @@ struct Tasks {
     table: Arc<RuleTable>,
     groups: BTreeMap<String, Vec<AbortOnDrop>>,
     samples: Arc<SampleSenders>,
+    predecessors: Predecessors,
     ends: watch::Sender<ShardEnds>,
     /// Runs while there is a match rule.
     poller: Option<AbortOnDrop>,
@@ -124,6 +127,8 @@ struct Tasks {
     /// The version of each state when its tasks were last checked.
     state_versions: BTreeMap<String, RaftIndex>,
     states: BTreeMap<String, StateTasks>,
+    /// Asks for a checkpoint at once.
+    rules_changed: Arc<Notify>,
     _checkpoints: AbortOnDrop,
 }
 
@@ -136,19 +141,22 @@ impl Drop for Tasks {
 impl Tasks {
     fn new(term: Arc<Term>, myself: &SelfRef<NoMessage>) -> Self {
         *term.alerts.statuses.lock() = Some(RuleStatuses::new());
-        let (table, groups, samples, ends, state_versions, states) = Default::default();
-        let _checkpoints = myself.spawn_task(store_checkpoints(Arc::clone(&term), Arc::clone(&samples)));
+        let (table, groups, samples, ends, state_versions, states, rules_changed) = Default::default();
+        let _checkpoints =
+            myself.spawn_task(store_checkpoints(Arc::clone(&term), Arc::clone(&samples), Arc::clone(&rules_changed)));
         Self {
             term,
             myself: myself.clone(),
             table,
             groups,
             samples,
+            predecessors: Predecessors::default(),
             ends,
             poller: None,
             listed_version: RaftIndex(0),
             state_versions,
             states,
+            rules_changed,
             _checkpoints,
         }
     }
@@ -156,8 +164,9 @@ impl Tasks {
     async fn reconcile(&mut self, catalogue: &Catalogue) -> Result<(), RuleFailure> {
         let table = self.term.alerts.table(catalogue).await?;
         let are_rules_changed = table.version != self.table.version;
+        let is_edit = are_rules_changed && self.table.version > RaftIndex(0);
         if are_rules_changed {
-            self.reconcile_groups(table);
+            self.reconcile_groups(table, is_edit);
         }
         let listed_version = std::mem::replace(&mut self.listed_version, catalogue.version::<RuleState>());
         if !are_rules_changed && listed_version == self.listed_version && !self.state_versions.is_empty() {
@@ -191,10 +200,14 @@ impl Tasks {
             tasks.retirement =
                 Some(self.myself.spawn_task(retire(Arc::clone(&self.term), Arc::clone(&self.samples), rule)));
         }
+        if is_edit {
+            self.rules_changed.notify_one();
+        }
         Ok(())
     }
 
-    fn reconcile_groups(&mut self, table: Arc<RuleTable>) {
+    /// Unless it `is_edit`, this is the first table of the term.
+    fn reconcile_groups(&mut self, table: Arc<RuleTable>, is_edit: bool) {
         let old = std::mem::replace(&mut self.table, Arc::clone(&table));
         let differs = |group: &CompiledGroup, other: Option<&Arc<CompiledGroup>>| {
             other.is_none_or(|other| other.version != group.version || other.error != group.error)
@@ -207,6 +220,9 @@ impl Tasks {
             }
         }
         self.state_versions.retain(|id, _| !old.suspended.contains(id));
+        if is_edit {
+            self.predecessors.hand_over(&self.term, &old, &table);
+        }
         for (name, group) in table.groups.iter().filter(|(name, group)| differs(group, old.groups.get(*name))) {
             let (matching, metric): (Vec<_>, Vec<_>) =
                 group.rules.iter().cloned().partition(|rule| rule.is_match_rule());
@@ -214,17 +230,11 @@ impl Tasks {
                 |rule| self.myself.spawn_task(match_rules::run(Arc::clone(&self.term), rule, self.ends.subscribe()));
             let mut tasks: Vec<_> = matching.into_iter().map(run_match).collect();
             if !metric.is_empty() {
-                let replaced = old.groups.get(name).map(|group| removed(group, &table)).unwrap_or_default();
-                metric.iter().for_each(|rule| metric_rules::start(&self.term, rule, &replaced));
-                tasks.push(self.myself.spawn_task(metric_rules::run(Arc::clone(&self.term), metric)));
+                metric.iter().for_each(|rule| metric_rules::start(&self.term, rule));
+                tasks.push(self.myself.spawn_task(metric_rules::run(Arc::clone(&self.term), metric, is_edit)));
             }
             self.groups.insert(name.clone(), tasks);
         }
-        // A removed rule keeps its status until all is delivered, but must not hold back the checkpoint.
-        for rule in old.groups.values().flat_map(|group| removed(group, &table)) {
-            self.term.alerts.statuses.with(&rule.identity.id, |status| status.progress = None);
-        }
-        self.term.note_queries(table.rules.values());
         let poll = || self.myself.spawn_task(match_rules::poll_ends(self.term.alerts.clone(), self.ends.clone()));
         let poller = self.poller.take();
         self.poller = table.rules.values().any(|rule| rule.is_match_rule()).then(|| poller.unwrap_or_else(poll));
@@ -266,12 +276,6 @@ impl Tasks {
     }
 }
 
-/// Returns the metric rules of a group that `table` no longer has.
-fn removed<'a>(group: &'a CompiledGroup, table: &RuleTable) -> Vec<&'a Arc<Rule>> {
-    let is_kept = |id: &String| table.rules.contains_key(id) || table.suspended.contains(id);
-    group.rules.iter().filter(|rule| !rule.is_match_rule() && !is_kept(&rule.identity.id)).collect()
-}
-
 /// Takes the next step for a deleted rule: resolves its alerts, or removes its state once everything is delivered.
 async fn retire(term: Arc<Term>, samples: Arc<SampleSenders>, rule: RuleIdentity) {
     let step = async || match term.stored_state(&rule.id)? {
@@ -293,14 +297,14 @@ async fn retire(term: Arc<Term>, samples: Arc<SampleSenders>, rule: RuleIdentity
     }
 }
 
-/// Stores how far the metric rules are evaluated and their samples sent, so that the next evaluator knows what was missed.
-async fn store_checkpoints(term: Arc<Term>, samples: Arc<SampleSenders>) {
+/// Stores how far the metric rules are evaluated and their samples sent, so that the next evaluator knows what was missed. It repeats the
+/// rest with the rules of its own time, so a change of those needs a checkpoint at once.
+async fn store_checkpoints(term: Arc<Term>, samples: Arc<SampleSenders>, rules_changed: Arc<Notify>) {
     loop {
-        sleep(limits::RULE_CHECKPOINT_EVERY).await;
-        let pending = term.alerts.statuses.lock().iter().flatten().filter_map(|(_, it)| Some(it.progress?.1)).min();
-        let times = [pending.map(|pending| pending - 1), samples.sent_through(None)];
+        let _ = timeout(limits::RULE_CHECKPOINT_EVERY, rules_changed.notified()).await;
+        let times = [metric_rules::checkpoint(&term), samples.sent_through(None)];
         for (name, through) in [Checkpoint::NAME, Checkpoint::OF_REMOTE_WRITE].into_iter().zip(times) {
-            let Some(through) = through.map(|through| through.min(term.alerts.now())) else { continue };
+            let Some(through) = through else { continue };
             let catalogue = term.catalogue();
             // A new rule may be behind the last checkpoint, and a wrong clock may have been far ahead.
             if catalogue.get::<Checkpoint>(name).is_ok_and(|it| it.is_some_and(|it| it.value.through == through)) {

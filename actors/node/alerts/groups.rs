@@ -10,8 +10,7 @@ use millpond_core::id::ClusterVersion;
 use millpond_core::limits;
 use millpond_core::matcher::Matcher;
 use millpond_core::rules::rule::{Rule, RuleQuery};
-use millpond_core::rules::stored::{self, Checkpoint, Heartbeat, OwnedGroup, StoredGroup};
-use millpond_core::time::nanos;
+use millpond_core::rules::stored::{self, OwnedGroup, StoredGroup};
 
 use super::table::{CompiledGroup, RuleTable};
 use super::{AlertsHandle, RuleFailure};
@@ -197,24 +196,12 @@ impl AlertsHandle {
                     GroupError::Unavailable(format!("a new match rule needs every shard: {error}"))
                 })?);
         }
-        let heartbeat = self.context.state.cluster().current().catalogue().get::<Heartbeat>(Checkpoint::NAME);
-        let (heartbeat, offset) = (heartbeat.ok().flatten().map(|stored| stored.value), nanos(group.spec.query_offset));
-        if let Some(heartbeat) = &heartbeat {
-            let is_own = |rule: &&Arc<Rule>| rule.identity.tenant == group.tenant && rule.waits_for_senders();
-            let mut existing = BTreeMap::new();
-            for rule in table.rules.values().filter(is_own) {
-                let since = existing.entry(&rule.spec.query).or_insert(i64::MAX);
-                *since = rule.origin.since.min(*since);
-            }
-            new.begin_new_rules(old, |rule| {
-                let (query, since) = (stored::query_hash(&group.tenant, rule), existing.get(&rule.query).copied());
-                heartbeat.start_of_moved(query, offset, since, now)
-            });
+        let mut others = BTreeMap::new();
+        for rule in table.rules.values().filter(|rule| rule.identity.tenant == group.tenant && !rule.is_match_rule()) {
+            let since = others.entry(rule.query_hash()).or_insert(i64::MAX);
+            *since = rule.origin.lineage_since().min(*since);
         }
-        if let Some(old) = old {
-            let offset = nanos(old.group.spec.query_offset);
-            new.take_over(old, heartbeat.map_or(now, |heartbeat| heartbeat.evaluated_through(offset, now)));
-        }
+        new.take_over(old, &others);
         // A backup holds the group as YAML, which a restore must be able to read.
         if !stored::fits(&new) || group.spec.to_yaml().len() > limits::RULE_GROUP_BYTES_MAX {
             return Err(GroupError::Invalid(

@@ -15,6 +15,7 @@ use millpond_core::rules::state::{Evaluated, RuleState};
 use millpond_core::time::nanos;
 use tokio::time::{Instant, sleep};
 
+use super::lineage::Lineage;
 use super::term::Term;
 use super::{RetryPause, RuleFailure};
 use crate::query::ExcessSeries;
@@ -27,7 +28,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 const TRANSITIONS_PER_COMMIT: usize = 1_000;
 
 pub(super) fn progress(term: &Term, rule: &Rule) -> (i64, i64) {
-    let first = term.checkpoint.max(rule.origin.since).max(rule.origin.edited_at.unwrap_or(0));
+    let first = term.checkpoint.max(Lineage::of(term, rule).first);
     term.alerts
         .statuses
         .with(&rule.identity.id, |status| status.progress)
@@ -40,11 +41,9 @@ fn set_progress(term: &Term, rule: &Rule, through: i64) {
         .with(&rule.identity.id, |status| status.progress = Some((through, rule.schedule.after(through))));
 }
 
-/// Enters a rule's next evaluation, so that no checkpoint passes it. A new rule goes on where those that it has `replaced` stopped.
-pub(super) fn start(term: &Term, rule: &Rule, replaced: &[&Arc<Rule>]) {
-    let is_new = term.alerts.statuses.with(&rule.identity.id, |status| status.progress.is_none());
-    let stopped = replaced.iter().map(|old| progress(term, old).0).min().filter(|_| is_new);
-    set_progress(term, rule, stopped.map_or(progress(term, rule).0, |stopped| stopped.max(rule.origin.since)));
+/// Enters a rule's next evaluation, so that no checkpoint passes it.
+pub(super) fn start(term: &Term, rule: &Rule) {
+    set_progress(term, rule, progress(term, rule).0);
 }
 
 /// Records that a rule which is being replaced has missed nothing, so that a shorter interval does not make up for the past.
@@ -55,7 +54,35 @@ pub(super) fn stop(term: &Term, rule: &Rule) {
     }
 }
 
-pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>) {
+/// Returns the time through which every metric rule is evaluated, if there is one.
+pub(super) fn checkpoint(term: &Term) -> Option<i64> {
+    let pending = term.alerts.statuses.lock().iter().flatten().filter_map(|(_, it)| Some(it.progress?.1)).min()?;
+    Some(term.alerts.now().min(pending - 1))
+}
+
+/// Stores the progress of edited rules while others hold the checkpoint back. A new evaluator would repeat the past with the new rules.
+async fn store_progress(term: &Term, rules: &[Arc<Rule>]) {
+    let covered = checkpoint(term).map_or(i64::MAX, |time| time + nanos(WAIT_MAX));
+    for rule in rules {
+        let at = progress(term, rule).0;
+        let Some(state) = term.state(&rule.identity).ok().filter(|state| at > covered.max(state.evaluated_at)) else {
+            continue;
+        };
+        drop(
+            term.record(
+                &rule.identity,
+                state.generation,
+                Evaluated { at, alerts: state.alerts, ..Evaluated::default() },
+            )
+            .await,
+        );
+    }
+}
+
+pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool) {
+    if is_edited {
+        store_progress(&term, &rules).await;
+    }
     let (mut pause, mut timeouts) = (RetryPause::default(), vec![0; rules.len()]);
     let schedule = rules[0].schedule;
     loop {

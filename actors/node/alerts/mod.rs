@@ -8,6 +8,7 @@
 //! | `groups`, `table` | change the rule groups, and keep them compiled |
 //! | `evaluator`, `term` | start and stop the tasks below, and hold what they share |
 //! | `metric_rules`, `match_rules` | evaluate rules |
+//! | `lineage` | let a new rule go on where the one that it stands for has stopped |
 //! | `outages`, `health` | wait for senders after an outage, and report a rule that keeps failing |
 //! | `delivery`, `lines` | send notifications, with sample lines |
 //! | `remote_write` | send recorded samples |
@@ -25,6 +26,7 @@ mod evaluator;
 mod gate;
 pub mod groups;
 mod health;
+mod lineage;
 mod lines;
 mod match_rules;
 mod metric_rules;

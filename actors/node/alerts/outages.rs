@@ -7,14 +7,16 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use millpond_core::cluster::ClusterCommand;
 use millpond_core::id::{ClusterVersion, NodeId};
 use millpond_core::limits;
-use millpond_core::rules::rule::Rule;
-use millpond_core::rules::stored::{Checkpoint, Heartbeat, query_hash};
+use millpond_core::rules::rule::{Rule, RuleQuery};
+use millpond_core::rules::stored::{Checkpoint, Heartbeat};
 use millpond_core::time::nanos;
 use tokio::time::{Instant, sleep};
 
 use super::AlertsHandle;
+use super::lineage::Lineage;
 use super::term::Term;
 use crate::runtime::supervision::lock_unpoisoned;
 
@@ -88,29 +90,27 @@ impl AlertsHandle {
 
 /// Without the heartbeat, a node that keeps restarting would take all the time since the last evaluation for one outage, and never evaluate.
 pub(super) async fn store_heartbeats(term: Arc<Term>) {
-    // When it last stored one, and the number of its outages. A new rule must learn of another at once.
-    let mut last: Option<(Instant, usize)> = None;
     loop {
         let (at, cluster) = (term.alerts.now(), term.alerts.context.state.cluster().current());
-        let outages = term.awaited_outages(at);
-        let has_rules = term.alerts.statuses.lock().iter().flatten().any(|(_, status)| status.progress.is_some());
-        let is_due =
-            last.is_none_or(|(at, count)| at.elapsed() >= limits::RULE_HEARTBEAT_EVERY || outages.len() > count);
-        let is_needed = is_due && (has_rules || !outages.is_empty()) && cluster.version() >= ClusterVersion::RECOVERY;
-        if is_needed && !lock_unpoisoned(&term.alerts.outages.0).is_leaderless {
-            last = Some((Instant::now(), outages.len()));
-            let version = cluster.catalogue().version_of::<Heartbeat>(Checkpoint::NAME);
-            let ended = outages.iter().map(|(_, end)| *end).max();
-            let queries = lock_unpoisoned(&term.queries)
-                .iter()
-                .filter(|(_, it)| Some(**it) < ended)
-                .map(|(hash, _)| *hash)
-                .collect();
-            let command = cluster.catalogue().put(Checkpoint::NAME, &Heartbeat { at, outages, queries });
-            // After a failure, the next evaluator only waits longer.
-            drop(term.commit::<Heartbeat>(Checkpoint::NAME, version, command).await);
-        }
-        sleep(WATCH_EVERY).await;
+        let awaited = term.outages(at).into_iter().filter(|it| wait(*it, Duration::MAX, term.wait_max()).is_some());
+        let outages = awaited.map(|(began, ended)| (at - nanos(began), at - nanos(ended))).collect();
+        let is_needed = term.alerts.statuses.lock().iter().flatten().any(|(_, status)| status.progress.is_some());
+        let is_healthy = !lock_unpoisoned(&term.alerts.outages.0).is_leaderless;
+        let stored = cluster.catalogue().get::<Heartbeat>(Checkpoint::NAME).ok();
+        let Some(stored) = stored.filter(|_| is_needed && is_healthy && cluster.version() >= ClusterVersion::RECOVERY)
+        else {
+            sleep(WATCH_EVERY).await;
+            continue;
+        };
+        let (heartbeat, version) =
+            (Heartbeat { at, outages }, cluster.catalogue().version_of::<Heartbeat>(Checkpoint::NAME));
+        let command = match stored {
+            Some(stored) => stored.replace(&heartbeat),
+            None => ClusterCommand::create_object(Checkpoint::NAME, &heartbeat),
+        };
+        // After a failure, the next evaluator only waits longer.
+        drop(term.commit::<Heartbeat>(Checkpoint::NAME, version, command).await);
+        sleep(limits::RULE_HEARTBEAT_EVERY).await;
     }
 }
 
@@ -127,32 +127,16 @@ impl Term {
         lock_unpoisoned(&self.alerts.outages.0).ages(Instant::now(), unknown).chain(inherited).collect()
     }
 
-    /// Returns the start and the end of the outages for which a rule waits, or would if it had not been deleted.
-    fn awaited_outages(&self, now: i64) -> Vec<(i64, i64)> {
-        let existed = age(now, lock_unpoisoned(&self.queries).values().copied().min().unwrap_or(now));
-        let awaited = self.outages(now).into_iter().filter(|it| wait(*it, existed, self.wait_max()).is_some());
-        awaited.map(|(began, ended)| (now - nanos(began.min(existed)), now - nanos(ended))).collect()
-    }
-
-    pub(super) fn note_queries<'a>(&self, rules: impl Iterator<Item = &'a Arc<Rule>>) {
-        let is_waiting = !self.awaited_outages(self.alerts.now()).is_empty();
-        let mut queries = lock_unpoisoned(&self.queries);
-        if !is_waiting || queries.len() > 2 * limits::RULES_MAX {
-            queries.clear();
-        }
-        for rule in rules.filter(|rule| rule.waits_for_senders()) {
-            let since = queries.entry(query_hash(&rule.identity.tenant, &rule.spec)).or_insert(i64::MAX);
-            *since = rule.origin.since.min(*since);
-        }
-    }
-
     /// Returns the time until which a rule waits for senders before it is evaluated for `at`, if it must wait.
     pub(super) fn sender_wait(&self, rule: &Rule, at: i64) -> Option<i64> {
-        if !rule.waits_for_senders() || millpond_core::mutant!(SendersNotAwaited) {
+        if matches!(&rule.query, RuleQuery::Metric(expr) if expr.ranges().is_empty())
+            || millpond_core::mutant!(SendersNotAwaited)
+        {
             return None;
         }
         let (now, max) = (self.alerts.now(), self.wait_max());
-        let waits = self.outages(now).into_iter().filter_map(|it| wait(it, age(now, rule.origin.since), max));
+        let existed = age(now, Lineage::of(self, rule).since);
+        let waits = self.outages(now).into_iter().filter_map(|it| wait(it, existed, max));
         let (began, rest) = waits.max()?;
         (age(now, at - rule.query_offset) < began).then(|| now + nanos(rest))
     }

@@ -17,12 +17,13 @@ use millpond_core::query::plan::{LogQuery, Query};
 use millpond_core::rules::records::RecordedMetric;
 use millpond_core::rules::remote_write::body;
 use millpond_core::rules::rule::{Rule, RuleIdentity, Sample};
-use millpond_core::rules::sample_cursor::{SampleCursor, Unsent};
+use millpond_core::rules::sample_cursor::{Recorder, SampleCursor, Unsent};
 use millpond_core::rules::stored::Checkpoint;
 use millpond_core::time::nanos;
 use tokio::time::sleep;
 
 use super::gate::{ReceiverGate, SendError};
+use super::lineage::Lineage;
 use super::metric_rules::progress;
 use super::term::Term;
 use super::{RetryPause, RuleFailure, SUPERVISOR};
@@ -35,7 +36,7 @@ const POLL: Duration = Duration::from_secs(1);
 /// The rules that record a metric, and the ids of the deleted ones whose samples may be unsent.
 #[derive(Clone, Default)]
 struct Recorders {
-    rules: Vec<Arc<Rule>>,
+    rules: Vec<Recorder>,
     deleted: Vec<String>,
 }
 
@@ -43,13 +44,16 @@ struct Recorders {
 #[derive(Default)]
 struct Queue(Mutex<BTreeMap<RecordedMetric, (Recorders, SampleCursor)>>);
 
-/// The queues and their tasks, by tenant and receiver.
+/// A queue, and the task that sends it.
+type Sender = (Arc<Queue>, AbortOnDrop);
+
+/// By tenant and receiver.
 #[derive(Default)]
-pub(super) struct SampleSenders(Mutex<BTreeMap<(String, String), (Arc<Queue>, AbortOnDrop)>>);
+pub(super) struct SampleSenders(Mutex<BTreeMap<(String, String), Sender>>);
 
 impl Recorders {
     fn ids(&self) -> impl Iterator<Item = &String> {
-        self.rules.iter().map(|rule| &rule.identity.id).chain(&self.deleted)
+        self.rules.iter().map(|(rule, _)| &rule.identity.id).chain(&self.deleted)
     }
 }
 
@@ -67,7 +71,7 @@ impl SampleSenders {
             for receiver in config.cluster.alerts.sample_receivers_of(&identity.tenant) {
                 let metrics = wanted.entry((identity.tenant.clone(), receiver.name.to_string())).or_default();
                 let recorders = metrics.entry(RecordedMetric::of(identity)).or_default();
-                recorders.rules.extend(rule.cloned());
+                recorders.rules.extend(rule.map(|rule| (Arc::clone(rule), Lineage::of(term, rule).first)));
                 recorders.deleted.extend(rule.is_none().then(|| identity.id.clone()));
             }
         }
@@ -86,7 +90,7 @@ impl SampleSenders {
 
     /// Returns the time through which every receiver has the samples of a metric, or of all metrics.
     pub(super) fn sent_through(&self, metric: Option<&RecordedMetric>) -> Option<i64> {
-        let of_queue = |(queue, _): &(Arc<Queue>, _)| {
+        let of_queue = |(queue, _): &Sender| {
             let (cursors, settled) = (lock_unpoisoned(&queue.0), |(_, cursor): &(_, SampleCursor)| cursor.settled());
             metric.map_or_else(|| cursors.values().map(settled).min(), |metric| cursors.get(metric).map(settled))
         };
@@ -154,7 +158,7 @@ async fn run(term: Arc<Term>, (tenant, name): (String, String), queue: Arc<Queue
                 (if is_done { &has_advanced } else { &has_failed }).store(true, Ordering::Relaxed);
             }
         };
-        let attempts = Vec::from_iter(jobs.into_iter().map(|job| attempt(job)));
+        let attempts = Vec::from_iter(jobs.into_iter().map(&attempt));
         stream::iter(attempts).buffer_unordered(limits::RECEIVER_REQUESTS_MAX).collect::<()>().await;
         if has_advanced.into_inner() {
             pause.reset();

@@ -57,9 +57,6 @@ pub(super) struct Term {
     pub(super) checkpoint: i64,
     /// The last one of those evaluators.
     pub(super) heartbeat: Heartbeat,
-    /// When the rules that wait for senders began, by the hash of their query. During a wait it keeps the deleted ones, which may return in
-    /// another group.
-    pub(super) queries: Mutex<BTreeMap<u32, i64>>,
     pub(super) metric_slots: QuerySlots,
     /// Separate, so that slow metric rules do not delay matches.
     pub(super) match_slots: QuerySlots,
@@ -79,7 +76,6 @@ impl Term {
             alerts,
             checkpoint,
             heartbeat,
-            queries: Mutex::default(),
             metric_slots,
             match_slots,
             empty_ranges: EmptyRanges::default(),
