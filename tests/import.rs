@@ -218,11 +218,33 @@ async fn imported_records_keep_sixteen_labels_pass_the_pipeline_and_reach_no_mat
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_import_stops_before_a_pipeline_takes_a_record_out_of_its_selector() {
+async fn a_pipeline_keeps_the_same_lines_of_an_import_whatever_their_age() {
     let (world, start) = (cluster(1, "").await, days_ago(2));
-    let (file, url) = (world.path_of("pipeline.toml"), loki::start(vec![pod_entry(start, 0, "old")], 5_000).await);
-    for (label, code, wanted) in [("job", 1, "changes or removes the label `job`"), ("team", 0, "imported 1 record;")] {
-        fs::write(&file, format!("stages = [{{ kind = 'labels', set = {{ {label} = 'other' }} }}]")).unwrap();
+    let file = world.path_of("pipeline.toml");
+    fs::write(&file, "stages = [{ kind = 'logql', query = '| json | msg !~ `.*health.*`' }]").unwrap();
+    world.run(&["pipeline", "apply", &file, "--tenant", "acme", "--node", &world.url(1)]).await;
+    let entries = [start, now() - DAY / 48].map(|at| pod_entry(at, 0, "GET /health failed")).into();
+    let output = Import::loki(&world, &world.url(1), &loki::start(entries, 5_000).await, start).exits_with(0).await;
+    assert_has(&output, "imported 2 records;");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_import_stops_before_a_pipeline_takes_a_record_out_of_its_selector_or_range() {
+    let (world, start) = (cluster(1, "").await, days_ago(2));
+    let (file, url) = (
+        world.path_of("pipeline.toml"),
+        loki::start(vec![pod_entry(start, 0, "at=2026-01-01T00:00:00Z")], 5_000).await,
+    );
+    for (stage, code, wanted) in [
+        (
+            r#"kind = 'labels', match = '{service_name="api"}', set = { job = 'other' }"#,
+            1,
+            "or removes the label `job`",
+        ),
+        ("kind = 'time', field = 'at'", 1, "dates a record outside"),
+        ("kind = 'labels', set = { team = 'other' }", 0, "imported 1 record;"),
+    ] {
+        fs::write(&file, format!("stages = [{{ kind = 'logql', query = '| logfmt' }}, {{ {stage} }}]")).unwrap();
         world.run(&["pipeline", "apply", &file, "--tenant", "acme", "--node", &world.url(1)]).await;
         assert_has(&Import::loki(&world, &world.url(1), &url, start).exits_with(code).await, wanted);
     }

@@ -342,7 +342,8 @@ pub fn prepare(
     let idle_after = nanos(STREAM_TTL);
     let historic_before = is_import.then(|| acceptance.now.saturating_sub(idle_after));
     let split = SplitIngestRequest::new(request, tenant, rules, groups);
-    let pipeline_input = PipelineInput::of(kind, preset.lenient);
+    // An import is lenient only for its recent records, whose lines are no different from the older ones.
+    let pipeline_input = PipelineInput::of(kind, preset.lenient && !is_import);
     Ok(SplitIngestRequest { historic_before, pipeline, pipeline_input, ..split })
 }
 

@@ -45,8 +45,8 @@ pub(super) struct Batch {
 
 /// A record within the target's limits.
 pub(super) struct FittedRecord {
-    pub(super) labels: Labels,
-    pub(super) record: Record,
+    labels: Labels,
+    record: Record,
     is_truncated: bool,
     is_reshaped: bool,
     moved_labels: Vec<String>,

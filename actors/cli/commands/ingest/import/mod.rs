@@ -190,7 +190,7 @@ impl Import<'_> {
     /// Copies the records after the cursor, and returns the source for the comparison.
     async fn copy(&mut self, source: Source) -> Result<Source> {
         let (sender, batches) = mpsc::channel(BATCHES_AHEAD_MAX);
-        let pipeline = self.target.pipeline_check(self.state.range.end).await?;
+        let pipeline = self.target.pipeline_check(self.state.range).await?;
         let reader = Reader::new(
             source,
             self.state.cursor.clone(),

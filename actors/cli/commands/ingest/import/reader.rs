@@ -95,7 +95,6 @@ impl Reader {
     async fn add(&mut self, record: SourceRecord, batches: &mpsc::Sender<(Batch, Cursor)>) -> Result<()> {
         let (position, identity) = (record.position, record.identity);
         let record = self.builder.fit(record);
-        self.pipeline.iter().try_for_each(|pipeline| pipeline.check(&record.labels, &record.record))?;
         if !self.builder.has_room_for(&record) {
             self.flush(batches).await?;
         }
@@ -116,6 +115,7 @@ impl Reader {
 
     async fn flush(&mut self, batches: &mpsc::Sender<(Batch, Cursor)>) -> Result<()> {
         if let Some(batch) = self.builder.finish() {
+            self.pipeline.iter().try_for_each(|pipeline| pipeline.check(&batch))?;
             batches.send((batch, self.cursor.clone())).await?;
         }
         Ok(())

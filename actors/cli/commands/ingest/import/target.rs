@@ -113,14 +113,14 @@ impl Target {
     }
 
     /// Nodes that predate pipelines have none.
-    pub(super) async fn pipeline_check(&self, end: i64) -> Result<Option<PipelineCheck>> {
+    pub(super) async fn pipeline_check(&self, range: TimeRange) -> Result<Option<PipelineCheck>> {
         let response = self.writer.request(Method::GET, PIPELINE_PATH, &[], Bytes::new()).await?;
         if response.status == StatusCode::NOT_FOUND {
             return Ok(None);
         }
         let report: PipelineReport =
             serde_json::from_slice(&response.body).map_err(|_| rejection(PIPELINE_PATH, &response))?;
-        PipelineCheck::new(&report.source, &self.selector, end)
+        PipelineCheck::new(&report.source, &self.selector, range)
     }
 
     /// Stores a batch on a majority of replicas. Fails unless each record is either stored or rejected for good.
