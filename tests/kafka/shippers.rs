@@ -256,6 +256,10 @@ async fn a_refused_beats_batch_takes_no_stream_and_a_lowered_limit_fails_no_stor
     assert_eq!(produce(&mut connection, "second", &["text"]).await, Ok(1));
     world.run(&["tenant", "set", "fake", "--streams", "1", "--node", &node]).await;
     assert_eq!(produce(&mut connection, "second", &["text"]).await, Ok(2));
+    let retried = batch_of(Some(Producer { id: 7, epoch: 0, sequence: 0 }), &["text"]);
+    for _attempt in 0..2 {
+        assert_eq!(connection.produce("second", 0, &retried).await.unwrap(), Ok(3));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -276,15 +280,24 @@ async fn a_beats_event_from_a_pod_keeps_its_members_with_or_without_a_message() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_says_that_a_client_has_given_a_raw_topic_another_format() {
-    let ((world, listener), (restored, other)) = (start("", "").await, start("", "").await);
-    world.run(&["topic", "set", "otlp_logs", "--format", "raw", "--node", &world.url(1)]).await;
-    produce(&mut listener.connect().await, "otlp_logs", &["raw"]).await.unwrap();
-    let store = world.dir.path().join("backups").display().to_string();
-    world.run(&["backup", "run", &store, "--node", &world.url(1)]).await;
-    look_up_and_create(&mut other.connect().await, "otlp_logs").await;
-    let output = restored.command(&["restore", "--from", &store, "--to", &restored.url(1)]).await;
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.contains("topic set otlp_logs --format raw"), "{said}");
+    let (world, listener) = start("", "").await;
+    let (node, mut connection) = (world.url(1), listener.connect().await);
+    let is_named = async |store: &str| {
+        let (store, (restored, other)) = (world.path_of(store), start("", "").await);
+        world.run(&["backup", "run", &store, "--node", &node]).await;
+        look_up_and_create(&mut other.connect().await, "otlp_logs").await;
+        let output = restored.command(&["restore", "--from", &store, "--to", &restored.url(1)]).await;
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("topic set otlp_logs --format raw")
+    };
+    world.store(1, r#"{service_name="shop"}"#, &["text".to_owned()]).await;
+    assert!(!is_named("without").await);
+    world.run(&["topic", "set", "otlp_logs", "--format", "raw", "--node", &node]).await;
+    produce(&mut connection, "otlp_logs", &["raw"]).await.unwrap();
+    assert!(is_named("known").await);
+    // A backup of 0.2.0 has only the messages.
+    world.run(&["topic", "delete", "otlp_logs", "--node", &node]).await;
+    assert!(is_named("unknown").await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -366,7 +366,7 @@ impl IngestDispatcher {
         carried: QueuedShardBatch,
         outcome: SubBatchOutcome,
     ) -> Option<QueuedShardBatch> {
-        let request = carried.request;
+        let (request, outcome) = (carried.request, carried.whole_if_certain(outcome));
         let failure = match outcome {
             SubBatchOutcome::Stored { .. } => None,
             SubBatchOutcome::Conflict if self.record_item_outcome(&carried, BulkOutcome::Duplicate) => {
@@ -427,7 +427,6 @@ impl IngestDispatcher {
             SubBatchOutcome::Claimed { .. } => Some(IngestStatus::Unavailable(SHARDS_ADDED)),
             SubBatchOutcome::Malformed => Some(IngestStatus::Unavailable(CORRUPTED)),
         };
-        // Under a lowered limit, a part counts as stored in part although none of its streams is refused.
         if let SubBatchOutcome::Stored { first, .. }
         | SubBatchOutcome::StoredInPart { first, .. }
         | SubBatchOutcome::Known { first } = outcome
@@ -604,6 +603,20 @@ impl PendingIngestRequest {
         let new: Vec<&Labels> = labels.filter(|labels| self.refused_streams.insert((*labels).clone())).collect();
         self.accepted = self.accepted.saturating_sub(batch.len() as usize);
         self.over_stream_limit.add(batch.len() as usize, new.len(), new.into_iter());
+    }
+}
+
+impl QueuedShardBatch {
+    /// Under a lowered limit, a part counts as stored in part although none of its streams is refused. That must be the case if a resent
+    /// part or a producer's retry has only one.
+    fn whole_if_certain(&self, outcome: SubBatchOutcome) -> SubBatchOutcome {
+        if let SubBatchOutcome::KnownInPart { first } = outcome
+            && (self.is_resent || self.part.sequence.is_some())
+            && EncodedBatch::open(self.part.batch.clone()).is_ok_and(|batch| batch.streams().len() == 1)
+        {
+            return SubBatchOutcome::Known { first };
+        }
+        outcome
     }
 }
 

@@ -222,6 +222,7 @@ async fn finish(
     no_rules: bool,
     with_tokens: bool,
 ) -> Result<()> {
+    topics::warn_of_other_formats(target, saved.as_ref().map_or(&[], |saved| &saved.topics)).await;
     // Rules come after the records, or they would alert on an empty cluster and on every restored record.
     if let Some(saved) = saved.as_ref().filter(|saved| !saved.rules.is_empty() && !progress.rules) {
         progress.rules = rules::restore(target, &saved.rules, no_rules).await?;
@@ -268,7 +269,6 @@ async fn restore_settings(
         topics::restore(target, &saved.topics).await?;
         progress.topics = true;
     }
-    topics::warn_of_other_formats(target, &saved.topics).await;
     if !saved.searches.is_empty() && !progress.searches {
         searches::restore(target, &saved.searches).await?;
         progress.searches = true;
