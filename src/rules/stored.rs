@@ -37,7 +37,7 @@ pub struct RuleOrigin {
     pub id: String,
     /// The rule is not evaluated for earlier times, except in the place of a predecessor.
     pub since: i64,
-    /// For a match rule, the end of each shard when the rule was stored. It alerts on the records from there on.
+    /// For a match rule, the end of each shard when it was stored, or the position of one with its query. It alerts on the records from there on.
     pub offsets: Option<Vec<u64>>,
     /// The last silence, which may have ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -105,7 +105,7 @@ pub struct Heartbeat {
     pub outages: Vec<(i64, i64)>,
 }
 
-/// Identifies a metric rule across groups and names.
+/// Identifies a rule across groups and names.
 pub fn query_hash(tenant: &str, selector: &[Matcher], rule: &RuleSpec) -> u64 {
     xxh3_64(&serialize(&(tenant, selector, &rule.query)))
 }

@@ -54,6 +54,12 @@ async fn after_an_outage_rules_wait_for_a_sender_that_has_buffered_and_then_noti
         assert!(parse_rfc3339(fired.alerts()[0]["startsAt"].as_str().unwrap()) < Some(stop + 3 * SECOND), "{fired:?}");
     }
     assert_eq!(["buffering", "new"].map(|name| statuses(&receivers.requests("hook"), name).len()), [0, 0]);
+
+    // Another move does not make up for the outage again.
+    let moved_at = now();
+    world.put_group(1, &group("third", &[json!({"alert": "again", "expr": absent("moved")["expr"]})])).await;
+    let fired = receivers.wait_for_text("hook", "again").await;
+    assert!(parse_rfc3339(fired.alerts()[0]["startsAt"].as_str().unwrap()) > Some(moved_at - 2 * SECOND), "{fired:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,6 +10,7 @@ use millpond_core::id::ClusterVersion;
 use millpond_core::limits;
 use millpond_core::matcher::Matcher;
 use millpond_core::rules::rule::{Rule, RuleQuery};
+use millpond_core::rules::state::RuleState;
 use millpond_core::rules::stored::{self, OwnedGroup, StoredGroup};
 
 use super::table::{CompiledGroup, RuleTable};
@@ -196,6 +197,7 @@ impl AlertsHandle {
                     GroupError::Unavailable(format!("a new match rule needs every shard: {error}"))
                 })?);
         }
+        self.continue_match_rules(&mut new, old, table)?;
         let mut others = BTreeMap::new();
         for rule in table.rules.values().filter(|rule| rule.identity.tenant == group.tenant && !rule.is_match_rule()) {
             let since = others.entry(rule.query_hash()).or_insert(i64::MAX);
@@ -209,6 +211,30 @@ impl AlertsHandle {
             ));
         }
         Ok(new)
+    }
+
+    /// Lets each new match rule begin where one with its query has last notified. It may be that rule under another name, whose collected
+    /// matches would otherwise be lost.
+    fn continue_match_rules(
+        &self,
+        new: &mut StoredGroup,
+        old: Option<&StoredGroup>,
+        table: &RuleTable,
+    ) -> Result<(), RuleFailure> {
+        let OwnedGroup { tenant, selector, spec, .. } = &new.group;
+        let others = table.rules.values().filter(|rule| rule.identity.tenant == *tenant && rule.is_match_rule());
+        let (others, cluster) =
+            (BTreeMap::from_iter(others.map(|rule| (rule.query_hash(), rule))), self.context.state.cluster().current());
+        for (rule, origin) in spec.rules.iter().zip(&mut new.origins) {
+            let is_new = old.is_none_or(|old| old.origins.iter().all(|it| it.id != origin.id));
+            if let Some(other) =
+                others.get(&stored::query_hash(tenant, selector, rule)).filter(|_| is_new && origin.offsets.is_some())
+            {
+                let state = cluster.catalogue().get::<RuleState>(&other.identity.id)?;
+                origin.offsets = state.and_then(|state| state.value.offsets).or_else(|| other.origin.offsets.clone());
+            }
+        }
+        Ok(())
     }
 
     fn check_receivers(

@@ -67,6 +67,12 @@ impl Predecessors {
             // Its status stays until all is delivered, but must not hold back the checkpoint.
             term.alerts.statuses.with(&rule.identity.id, |status| status.progress = None);
         }
+        // From now on, a rule with that query knows better what is overdue.
+        if !self.0.is_empty() {
+            for rule in table.rules.values() {
+                self.0.remove(&rule.query_hash());
+            }
+        }
     }
 
     fn by_query(&self, term: &Term, table: &RuleTable) -> BTreeMap<u64, Lineage> {
