@@ -201,6 +201,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             );
         }
     }
+    topics::warn_of_other_formats(&target, saved.as_ref().map_or(&[], |saved| &saved.topics), args.merge).await;
     finish(&store, &target, saved, progress, args.no_rules, args.tokens).await?;
     Ok(ExitCode::SUCCESS)
 }
@@ -222,7 +223,6 @@ async fn finish(
     no_rules: bool,
     with_tokens: bool,
 ) -> Result<()> {
-    topics::warn_of_other_formats(target, saved.as_ref().map_or(&[], |saved| &saved.topics)).await;
     // Rules come after the records, or they would alert on an empty cluster and on every restored record.
     if let Some(saved) = saved.as_ref().filter(|saved| !saved.rules.is_empty() && !progress.rules) {
         progress.rules = rules::restore(target, &saved.rules, no_rules).await?;
@@ -266,7 +266,7 @@ async fn restore_settings(
         progress.feeds = true;
     }
     if !saved.topics.is_empty() && !progress.topics {
-        topics::restore(target, &saved.topics).await?;
+        topics::restore(target, &saved.topics, merge).await?;
         progress.topics = true;
     }
     if !saved.searches.is_empty() && !progress.searches {

@@ -1,5 +1,7 @@
 //! Restores Kafka's topics.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use hyper::Method;
@@ -13,10 +15,17 @@ use super::access::names;
 use crate::commands::percent_encode;
 use crate::output::escape::escaped;
 
-/// The cluster keeps the format of a topic that it already decodes.
-pub(super) async fn restore(target: &RestoreTarget, saved: &[KnownTopic]) -> Result<()> {
-    let mut restored = 0;
-    for KnownTopic { tenant, name, format } in saved {
+/// A cluster that predates formats has none.
+async fn list(target: &RestoreTarget) -> Vec<ListedTopic> {
+    let list = target.request_json::<TopicList>(Method::GET, TOPICS_PATH, &[], Bytes::new()).await;
+    list.map(|list| list.topics).unwrap_or_default()
+}
+
+/// The cluster keeps the format of a topic that it already decodes, and in a merge that of every topic.
+pub(super) async fn restore(target: &RestoreTarget, saved: &[KnownTopic], merge: bool) -> Result<()> {
+    let (mut restored, own) = (0, if merge { list(target).await } else { Vec::new() });
+    let own = BTreeSet::from_iter(own.iter().map(|topic| (&topic.tenant, &topic.name)));
+    for KnownTopic { tenant, name, format } in saved.iter().filter(|it| !own.contains(&(&it.tenant, &it.name))) {
         let headers = [("x-scope-orgid", tenant.as_str()), ("content-type", "application/json")];
         let path = format!("{TOPICS_PATH}/{}?restore=true", percent_encode(name));
         let body = serde_json::to_vec(&TopicRequest { format: *format })?;
@@ -29,14 +38,12 @@ pub(super) async fn restore(target: &RestoreTarget, saved: &[KnownTopic]) -> Res
 }
 
 /// Names the topics that the cluster decodes otherwise than the backup's did. A running client may have created the Collector's. Only its
-/// records tell that it was raw in 0.2.0, so this comes after them.
-pub(super) async fn warn_of_other_formats(target: &RestoreTarget, saved: &[KnownTopic]) {
-    // A cluster that predates formats has no list.
-    let present = target.request_json::<TopicList>(Method::GET, TOPICS_PATH, &[], Bytes::new()).await;
-    for ListedTopic { tenant, name, format } in present.into_iter().flat_map(|list| list.topics) {
+/// records tell that it was raw in 0.2.0, so this comes after them. In a merge they may be the cluster's own.
+pub(super) async fn warn_of_other_formats(target: &RestoreTarget, saved: &[KnownTopic], merge: bool) {
+    for ListedTopic { tenant, name, format } in list(target).await {
         let before = match saved.iter().find(|topic| topic.tenant == tenant && topic.name == name) {
-            _ if format == TopicFormat::Raw => continue,
             Some(topic) => topic.format,
+            None if merge || format == TopicFormat::Raw => continue,
             None if name == KnownTopic::OF_COLLECTOR && has_raw_messages(target, &tenant, &name).await => {
                 TopicFormat::Raw
             }
@@ -45,7 +52,7 @@ pub(super) async fn warn_of_other_formats(target: &RestoreTarget, saved: &[Known
         if format != before {
             let (name, tenant) = (escaped(&name), escaped(&tenant));
             eprintln!(
-                "warning: the topic {name} was {before}, but this cluster decodes its new messages as {format}; to change that, run \
+                "warning: the topic {name} was {before}, but its new messages are {format} in this cluster; to change that, run \
                  `millpond topic set {name} --format {before} --tenant {tenant}`"
             );
         }
