@@ -220,7 +220,7 @@ impl AlertsHandle {
             retries: RetryDetection::by_key(key),
             partial: true,
             preset: DecodeOptions::default(),
-            is_import: false,
+            import: None,
         };
         let result = self.ingest.submit_own(content, Bytes::from(body), reservation).await;
         match &result.status {

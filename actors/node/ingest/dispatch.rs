@@ -366,7 +366,8 @@ impl IngestDispatcher {
         carried: QueuedShardBatch,
         outcome: SubBatchOutcome,
     ) -> Option<QueuedShardBatch> {
-        let (request, outcome) = (carried.request, carried.whole_if_certain(outcome));
+        let request = carried.request;
+        let outcome = self.requests.get(&request).map_or(outcome, |open| open.whole_if_certain(&carried, outcome));
         let failure = match outcome {
             SubBatchOutcome::Stored { .. } => None,
             SubBatchOutcome::Conflict if self.record_item_outcome(&carried, BulkOutcome::Duplicate) => {
@@ -586,6 +587,19 @@ impl PendingIngestRequest {
         self.allow_partial.then_some(QueuedShardBatch { part, ..carried })
     }
 
+    /// Under a lowered limit, a part counts as stored in part although none of its streams is refused. That must be so if it had only one.
+    /// It had the same ones if it is resent, or is the retry of a raw Kafka batch, whose stream no pipeline changes.
+    fn whole_if_certain(&self, carried: &QueuedShardBatch, outcome: SubBatchOutcome) -> SubBatchOutcome {
+        if let SubBatchOutcome::KnownInPart { first } = outcome
+            && !self.allow_partial
+            && (carried.is_resent || carried.part.sequence.is_some())
+            && EncodedBatch::open(carried.part.batch.clone()).is_ok_and(|batch| batch.streams().len() == 1)
+        {
+            return SubBatchOutcome::Known { first };
+        }
+        outcome
+    }
+
     /// Fails an all-or-nothing request if any stream was rejected, although its other records may have been stored.
     fn failure_if_incomplete(&self) -> Option<IngestStatus> {
         (!self.allow_partial && !self.over_stream_limit.is_empty()).then_some(IngestStatus::TooManyStreams)
@@ -603,20 +617,6 @@ impl PendingIngestRequest {
         let new: Vec<&Labels> = labels.filter(|labels| self.refused_streams.insert((*labels).clone())).collect();
         self.accepted = self.accepted.saturating_sub(batch.len() as usize);
         self.over_stream_limit.add(batch.len() as usize, new.len(), new.into_iter());
-    }
-}
-
-impl QueuedShardBatch {
-    /// Under a lowered limit, a part counts as stored in part although none of its streams is refused. That must be the case if a resent
-    /// part or a producer's retry has only one.
-    fn whole_if_certain(&self, outcome: SubBatchOutcome) -> SubBatchOutcome {
-        if let SubBatchOutcome::KnownInPart { first } = outcome
-            && (self.is_resent || self.part.sequence.is_some())
-            && EncodedBatch::open(self.part.batch.clone()).is_ok_and(|batch| batch.streams().len() == 1)
-        {
-            return SubBatchOutcome::Known { first };
-        }
-        outcome
     }
 }
 

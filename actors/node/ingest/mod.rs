@@ -53,6 +53,15 @@ pub struct IngestSubmission {
     pub pipeline: Option<Arc<Pipeline>>,
 }
 
+/// The request header that sets [`ImportOptions::is_split`].
+pub const SPLIT_HEADER: &str = "x-millpond-split";
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ImportOptions {
+    /// Whether the records are documents that the importer has split into their message and fields.
+    pub is_split: bool,
+}
+
 impl IngestSubmission {
     /// Returns true if valid records are stored even when other records are rejected.
     pub fn allows_partial(&self) -> bool {
@@ -104,7 +113,7 @@ pub enum SubmissionContent {
         /// Decoding options that apply to all records of the request and are given outside its body.
         preset: DecodeOptions,
         /// Whether an admin is importing history from another log store. Old records then bypass the stream limit.
-        is_import: bool,
+        import: Option<ImportOptions>,
     },
     /// Records from a backup (see `millpond_core::backup::replay`). They were validated when they were first stored.
     Restored {

@@ -270,9 +270,9 @@ pub fn prepare(
 ) -> Result<SplitIngestRequest, ProtocolError> {
     let IngestSubmission { content, body, mut reservation, ticket, pipeline } = submission;
     drop(ticket);
-    let (tenant, kind, encoding, retries, partial, preset, is_import) = match content {
-        SubmissionContent::Client { tenant, kind, encoding, retries, partial, preset, is_import } => {
-            (tenant, kind, encoding, retries, partial, preset, is_import)
+    let (tenant, kind, encoding, retries, partial, preset, import) = match content {
+        SubmissionContent::Client { tenant, kind, encoding, retries, partial, preset, import } => {
+            (tenant, kind, encoding, retries, partial, preset, import)
         }
         SubmissionContent::Restored { key, shard } => return prepare_restored(body, key, shard, rules, reservation),
         SubmissionContent::Kafka { tenant, batch } => {
@@ -305,7 +305,7 @@ pub fn prepare(
     if !reservation.grow(((accepted + items.len()) * RECORD_OVERHEAD_BYTES) as u64) {
         return Err(ProtocolError::OutOfMemory);
     }
-    let decisions = match (is_import, may_be_split(&streams, rules.part_bytes_max)) {
+    let decisions = match (import.is_some(), may_be_split(&streams, rules.part_bytes_max)) {
         (true, true) => return Err(ProtocolError::TooLarge { what: "bytes of records", bound: rules.part_bytes_max }),
         (true, false) => 0,
         (false, true) => decisions_hash ^ DECODING_VERSION,
@@ -340,10 +340,9 @@ pub fn prepare(
         ..EncodedIngestRequest::new(reservation, accepted, bytes_accepted)
     };
     let idle_after = nanos(STREAM_TTL);
-    let historic_before = is_import.then(|| acceptance.now.saturating_sub(idle_after));
+    let historic_before = import.map(|_| acceptance.now.saturating_sub(idle_after));
     let split = SplitIngestRequest::new(request, tenant, rules, groups);
-    // An import is lenient only for its recent records, whose lines are no different from the older ones.
-    let pipeline_input = PipelineInput::of(kind, preset.lenient && !is_import);
+    let pipeline_input = PipelineInput::of(kind, import.map_or(preset.lenient, |import| import.is_split));
     Ok(SplitIngestRequest { historic_before, pipeline, pipeline_input, ..split })
 }
 
@@ -549,7 +548,7 @@ mod tests {
                 encoding: ContentEncoding::Identity,
                 retries: RetryDetection { key: key.map(str::to_owned), ..RetryDetection::default() },
                 partial,
-                is_import: false,
+                import: None,
             },
             body: body.into(),
             reservation: charge(),
@@ -646,8 +645,8 @@ mod tests {
 
     fn import(body: String, oldest: Option<i64>) -> Result<EncodedIngestRequest, ProtocolError> {
         let mut submission = submission(body, true, Some("k"));
-        if let SubmissionContent::Client { is_import, .. } = &mut submission.content {
-            *is_import = true;
+        if let SubmissionContent::Client { import, .. } = &mut submission.content {
+            *import = Some(crate::ingest::ImportOptions::default());
         }
         prepare(submission, &TimestampBounds { now: NOW, latest: NOW, oldest }, &RULES, 1)
     }

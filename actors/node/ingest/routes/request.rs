@@ -10,7 +10,7 @@ use millpond_core::protocol::{ContentEncoding, DecodeOptions, LENIENT_HEADER, Pr
 use crate::http::common::headers::{header_text, tenant_header};
 use crate::http::common::params::RequestParams;
 use crate::http::error::RequestError;
-use crate::ingest::{RetryDetection, SubmissionContent};
+use crate::ingest::{ImportOptions, RetryDetection, SPLIT_HEADER, SubmissionContent};
 use crate::listeners::port::PortSettings;
 
 /// The header that lists the fields to turn into labels, for clients that cannot add URL parameters.
@@ -55,15 +55,16 @@ fn client_content(
         },
         partial,
         preset: DecodeOptions { times, ..preset },
-        is_import: false,
+        import: None,
     })
 }
 
 /// Reads the headers of a request that imports records from another log store. They are those of a Loki push.
 pub(super) fn import_content(parts: &request::Parts, principal: &Principal) -> Result<SubmissionContent, RequestError> {
     let mut content = content_from_type(parts, principal, RequestBodyFormat::of_push, true)?;
-    if let SubmissionContent::Client { is_import, .. } = &mut content {
-        *is_import = true;
+    if let SubmissionContent::Client { import, .. } = &mut content {
+        let is_split = parse_bool(SPLIT_HEADER, header_text(&parts.headers, SPLIT_HEADER)?)?.unwrap_or(false);
+        *import = Some(ImportOptions { is_split });
     }
     Ok(content)
 }
@@ -169,7 +170,7 @@ mod tests {
             encoding: ContentEncoding::Gzip,
             retries: RetryDetection::by_key("k1".to_owned()),
             partial: true,
-            is_import: false,
+            import: None,
         };
         assert_eq!(
             content_from_type(&parts(&pairs), &Principal::anonymous_admin(), RequestBodyFormat::of_push, true),
@@ -182,7 +183,7 @@ mod tests {
             encoding: ContentEncoding::Identity,
             retries: RetryDetection::default(),
             partial: false,
-            is_import: false,
+            import: None,
         };
         assert_eq!(
             content_from_type(&parts(&[]), &Principal::anonymous_admin(), RequestBodyFormat::of_records, false),

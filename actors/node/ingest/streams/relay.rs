@@ -167,7 +167,7 @@ impl IngestRelay {
             retries: retries.clone(),
             partial: true,
             preset: self.preset.clone(),
-            is_import: false,
+            import: None,
         })?;
         let reservation = self.ingest.admit(&content, 0)?;
         Ok(self.ingest.admission.submit(content, body.clone(), reservation).await)

@@ -253,7 +253,7 @@ impl AuditWriter {
                 retries: RetryDetection::by_key(key),
                 partial: true,
                 preset: DecodeOptions::default(),
-                is_import: false,
+                import: None,
             };
             let result = admission.submit_own(content, body, charge).await;
             let again = matches!(

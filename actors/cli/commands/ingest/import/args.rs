@@ -229,6 +229,10 @@ impl Args {
         }
     }
 
+    pub(super) fn has_documents(&self) -> bool {
+        matches!(self.source, SourceCommand::Elasticsearch(_))
+    }
+
     /// Returns the arguments that decide which records are imported. The others may change when an import is resumed.
     pub(super) fn identity(&self) -> serde_json::Value {
         let CommonArgs { url, from, to, labels, .. } = self.common();

@@ -55,7 +55,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 
 async fn copy_and_compare(args: &Args) -> Result<ExitCode> {
     let common = args.common();
-    let target = Target::connect(common, &args.selector()).await?;
+    let target = Target::connect(common, &args.selector(), args.has_documents()).await?;
     let dir = common.state.clone().unwrap_or_else(|| state_dir().join("imports"));
     let file = CheckpointFile::lock(&dir, &format!("{}\n{}", args.identity(), target.identity))?;
     let mut source = args.open_source().await?;

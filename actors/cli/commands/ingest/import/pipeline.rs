@@ -4,7 +4,7 @@
 use anyhow::{Result, ensure};
 use millpond_core::label::Labels;
 use millpond_core::matcher::Matcher;
-use millpond_core::pipelines::Pipeline;
+use millpond_core::pipelines::{Pipeline, RunOptions};
 use millpond_core::protocol::{
     ContentEncoding, DecodeOptions, RequestBodyFormat, TimestampBounds, decode, decompress_body,
 };
@@ -22,15 +22,16 @@ pub(super) struct PipelineCheck {
     pipeline: Pipeline,
     selector: Vec<(String, CompiledLabelMatcher)>,
     range: TimeRange,
+    options: RunOptions,
 }
 
 impl PipelineCheck {
     /// Returns `None` for a pipeline that only a later build can read.
-    pub(super) fn new(source: &str, selector: &str, range: TimeRange) -> Result<Option<Self>> {
+    pub(super) fn new(source: &str, selector: &str, range: TimeRange, may_be_split: bool) -> Result<Option<Self>> {
         let Ok(pipeline) = Pipeline::parse(source) else { return Ok(None) };
         let compile = |matcher: &Matcher| Ok((matcher.name.clone(), CompiledLabelMatcher::new(matcher)?));
         let selector = parse_selector(selector)?.iter().map(compile).collect::<Result<_>>()?;
-        Ok(Some(Self { pipeline, selector, range }))
+        Ok(Some(Self { pipeline, selector, range, options: RunOptions { may_be_split, sheds: false } }))
     }
 
     /// Decodes the batch as a node does, because stages may depend on the service and the level that this adds.
@@ -43,7 +44,7 @@ impl PipelineCheck {
         let body = decompress_body(kind, ContentEncoding::Identity, batch.body.clone(), &mut |_| true)?;
         for sent in decode(kind, &body, &bounds, &options)?.streams.chunks(1) {
             // A failure of the pipeline is the node's to report.
-            for stored in self.pipeline.apply(sent, &bounds).into_iter().flat_map(|(streams, _)| streams) {
+            for stored in self.pipeline.run(sent, &bounds, self.options).into_iter().flat_map(|(streams, _)| streams) {
                 for (name, matcher) in &self.selector {
                     let matches = |labels: &Labels| matcher.matches(labels.get(name).unwrap_or_default());
                     ensure!(

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
+use millpond_actors::ingest::SPLIT_HEADER;
 use millpond_api::access::TokenReport;
 use millpond_api::backup::BackupReport;
 use millpond_api::pipelines::{PIPELINE_PATH, PipelineReport};
@@ -36,6 +37,8 @@ pub(super) struct Target {
     pub(super) selector: String,
     /// The cluster and tenant. The node URLs may change when an import is resumed.
     pub(super) identity: String,
+    /// Whether the records are documents that were split into their message and fields.
+    is_split: bool,
 }
 
 #[derive(Deserialize)]
@@ -57,7 +60,7 @@ pub(super) struct Refusal {
 }
 
 impl Target {
-    pub(super) async fn connect(args: &CommonArgs, selector: &str) -> Result<Self> {
+    pub(super) async fn connect(args: &CommonArgs, selector: &str, is_split: bool) -> Result<Self> {
         let (nodes, tenant) = args.nodes.nodes_and_tenant()?;
         let caller: TokenReport = fetch_json(nodes, "/api/v1/whoami").await?;
         ensure!(caller.roles.contains(&Role::Admin), "an import requires the `admin` role for the target tenant");
@@ -76,7 +79,7 @@ impl Target {
             anyhow::Ok(client)
         };
         let (writer, counter) = (client(STORE_TIMEOUT)?, client(COUNT_TIMEOUT)?);
-        Ok(Self { writer, counter, selector: selector.to_owned(), identity: format!("{cluster} {tenant}") })
+        Ok(Self { writer, counter, selector: selector.to_owned(), identity: format!("{cluster} {tenant}"), is_split })
     }
 
     pub(super) async fn count(&self, range: TimeRange) -> Result<u64> {
@@ -120,13 +123,18 @@ impl Target {
         }
         let report: PipelineReport =
             serde_json::from_slice(&response.body).map_err(|_| rejection(PIPELINE_PATH, &response))?;
-        PipelineCheck::new(&report.source, &self.selector, range)
+        PipelineCheck::new(&report.source, &self.selector, range, self.is_split)
     }
 
     /// Stores a batch on a majority of replicas. Fails unless each record is either stored or rejected for good.
     pub(super) async fn store(&self, key: &str, batch: &Batch) -> Result<IngestReport> {
-        let lenient = if batch.is_current { "true" } else { "false" };
-        let headers = [("content-type", "application/x-protobuf"), ("idempotency-key", key), (LENIENT_HEADER, lenient)];
+        let [lenient, split] = [batch.is_current, self.is_split].map(|is| if is { "true" } else { "false" });
+        let headers = [
+            ("content-type", "application/x-protobuf"),
+            ("idempotency-key", key),
+            (LENIENT_HEADER, lenient),
+            (SPLIT_HEADER, split),
+        ];
         let response = self.writer.request(Method::POST, PATH, &headers, batch.body.clone()).await?;
         let is_unknown = matches!(response.status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED);
         ensure!(!is_unknown, "the node runs an older version without {PATH}: upgrade it first");
