@@ -11,7 +11,7 @@ use millpond_core::limits;
 use millpond_core::matcher::Matcher;
 use millpond_core::rules::rule::{Rule, RuleQuery};
 use millpond_core::rules::state::RuleState;
-use millpond_core::rules::stored::{self, OwnedGroup, StoredGroup};
+use millpond_core::rules::stored::{self, OwnedGroup, RuleOrigin, StoredGroup};
 
 use super::table::{CompiledGroup, RuleTable};
 use super::{AlertsHandle, RuleFailure};
@@ -213,8 +213,8 @@ impl AlertsHandle {
         Ok(new)
     }
 
-    /// Lets each new match rule begin where one with its query has last notified. It may be that rule under another name, whose collected
-    /// matches would otherwise be lost.
+    /// Lets each new match rule begin where the one that it may stand for has last notified, whose collected matches would otherwise be
+    /// lost. That has the same query, and is either gone from this group or has the same name in another.
     fn continue_match_rules(
         &self,
         new: &mut StoredGroup,
@@ -222,17 +222,27 @@ impl AlertsHandle {
         table: &RuleTable,
     ) -> Result<(), RuleFailure> {
         let OwnedGroup { tenant, selector, spec, .. } = &new.group;
-        let others = table.rules.values().filter(|rule| rule.identity.tenant == *tenant && rule.is_match_rule());
-        let (others, cluster) =
-            (BTreeMap::from_iter(others.map(|rule| (rule.query_hash(), rule))), self.context.state.cluster().current());
+        let ids = |origins: &[RuleOrigin]| BTreeSet::from_iter(origins.iter().map(|origin| origin.id.clone()));
+        let (before, after) = (old.map(|old| ids(&old.origins)).unwrap_or_default(), ids(&new.origins));
+        let (mut others, cluster) = (BTreeMap::<_, Vec<_>>::new(), self.context.state.cluster().current());
+        for rule in table.rules.values().filter(|rule| rule.identity.tenant == *tenant && rule.is_match_rule()) {
+            others
+                .entry(rule.query_hash())
+                .or_default()
+                .extend(Some(rule).filter(|it| !after.contains(&it.identity.id)));
+        }
         for (rule, origin) in spec.rules.iter().zip(&mut new.origins) {
-            let is_new = old.is_none_or(|old| old.origins.iter().all(|it| it.id != origin.id));
-            if let Some(other) =
-                others.get(&stored::query_hash(tenant, selector, rule)).filter(|_| is_new && origin.offsets.is_some())
-            {
-                let state = cluster.catalogue().get::<RuleState>(&other.identity.id)?;
-                origin.offsets = state.and_then(|state| state.value.offsets).or_else(|| other.origin.offsets.clone());
-            }
+            let is_new = origin.offsets.is_some() && !before.contains(&origin.id);
+            let Some(others) = others.get_mut(&stored::query_hash(tenant, selector, rule)).filter(|_| is_new) else {
+                continue;
+            };
+            let renamed = others.iter().position(|other| before.contains(&other.identity.id));
+            let Some(at) = renamed.or_else(|| others.iter().position(|other| other.spec.name == rule.name)) else {
+                continue;
+            };
+            let other = others.remove(at);
+            let state = cluster.catalogue().get::<RuleState>(&other.identity.id)?;
+            origin.offsets = state.and_then(|state| state.value.offsets).or_else(|| other.origin.offsets.clone());
         }
         Ok(())
     }

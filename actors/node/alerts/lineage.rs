@@ -4,10 +4,12 @@
 //! An evaluator that did not see the change begins at the checkpoint, like for any rule that has existed as long as the predecessors.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use millpond_core::limits;
 use millpond_core::rules::rule::Rule;
+use millpond_core::time::nanos;
 use tokio::time::Instant;
 
 use super::metric_rules::progress;
@@ -67,10 +69,14 @@ impl Predecessors {
             // Its status stays until all is delivered, but must not hold back the checkpoint.
             term.alerts.statuses.with(&rule.identity.id, |status| status.progress = None);
         }
-        // From now on, a rule with that query knows better what is overdue.
-        if !self.0.is_empty() {
-            for rule in table.rules.values() {
-                self.0.remove(&rule.query_hash());
+        // A successor that has taken over what was overdue knows better from now on.
+        let recent = term.alerts.now() - nanos(limits::RULE_MOVE_WITHIN);
+        for rule in table.rules.values().filter(|rule| rule.origin.since > recent) {
+            if let Some(lineage) = term.alerts.statuses.with(&rule.identity.id, |status| status.lineage)
+                && let Entry::Occupied(deleted) = self.0.entry(rule.query_hash())
+                && lineage.first <= deleted.get().1.first
+            {
+                deleted.remove();
             }
         }
     }
