@@ -29,6 +29,8 @@ struct Reader {
     operator: Operator,
     ledger: Arc<Ledger>,
     rng: SeededRng,
+    /// The exports and the counts that succeeded.
+    answered: [usize; 2],
 }
 
 impl Reader {
@@ -38,13 +40,16 @@ impl Reader {
     }
 
     /// Reads may fail during a fault, but those that succeed must be right.
-    async fn read(&self, user: User) {
+    async fn read(&mut self, user: User) {
         let (tenant, began) = (user.writer.tenant(), now());
         let scope = ["--tenant", tenant, "--since", "30d", "service:soak*", &user.name()];
-        if let Ok(lines) = self.operator.attempt(&[&["search", "-o", "text", "--raw"], &scope[..]].concat()).await {
+        if let Ok(lines) = self.operator.attempt(&[&["search", "--raw", "--limit", "all"], &scope[..]].concat()).await {
             self.ledger.check("an export", tenant, Some(user), began, &lines);
+            self.answered[0] += 1;
         }
-        if let Ok(table) = self.operator.attempt(&[&["stats", "-o", "csv"], &scope[..]].concat()).await
+        let table = self.operator.attempt(&[&["stats", "-o", "csv"], &scope[..]].concat()).await;
+        self.answered[1] += usize::from(table.is_ok());
+        if let Ok(table) = table
             && table.lines().last() != Some(&user.records().to_string())
         {
             self.ledger.violation(format!(
@@ -133,7 +138,12 @@ pub struct Readers {
 impl Readers {
     pub fn start(site: &Site, ledger: &Arc<Ledger>, seed: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let reader = Reader { operator: site.operator.clone(), ledger: Arc::clone(ledger), rng: SeededRng::new(seed) };
+        let reader = Reader {
+            operator: site.operator.clone(),
+            ledger: Arc::clone(ledger),
+            rng: SeededRng::new(seed),
+            answered: [0; 2],
+        };
         Self { task: tokio::spawn(reader.run(Arc::clone(&stop))), stop }
     }
 
@@ -141,6 +151,7 @@ impl Readers {
     pub async fn finish(self, site: &mut Site) {
         self.stop.store(true, Ordering::SeqCst);
         let (mut reader, operator) = (self.task.await.unwrap(), site.operator.clone());
+        assert!(!reader.answered.contains(&0), "no export or no count has succeeded");
         operator.run(&["backup", "run"]).await;
         // The restore must leave out a user that the backup has.
         let last = reader.choose().expect("a user was acknowledged");
