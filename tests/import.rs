@@ -229,6 +229,24 @@ async fn a_pipeline_keeps_the_same_lines_of_an_import_whatever_their_age() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pipeline_sees_the_members_of_imported_documents() {
+    let (world, start) = (cluster(1, "").await, days_ago(2));
+    let file = world.path_of("pipeline.toml");
+    let stages = "{ kind = 'logql', query = '| json | __error__ = `` | status = 401' }, { kind = 'redact', fields = ['message'] }";
+    fs::write(&file, format!("stages = [{stages}]")).unwrap();
+    world.run(&["pipeline", "apply", &file, "--tenant", "acme", "--node", &world.url(1)]).await;
+    let time = start / 1_000_000;
+    let document = |status| Document {
+        time: Some(time),
+        source: json!({"@timestamp": time, "message": "secret", "status": status}),
+    };
+    let mock = MockElasticsearch { documents: [200, 401].map(document).into(), ..Default::default() };
+    Import::elasticsearch(&world, &elasticsearch::start(mock).await.1, start).exits_with(0).await;
+    let found = world.run(&["query", r#"{index=~".+"}"#, "--since", "3d", "--raw", "--node", &world.url(1)]).await;
+    assert_eq!(found.trim(), "[REDACTED]");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_import_stops_before_a_pipeline_takes_a_record_out_of_its_selector_or_range() {
     let (world, start) = (cluster(1, "").await, days_ago(2));
     let (file, url) = (

@@ -126,11 +126,13 @@ async fn a_renamed_rule_notifies_the_matches_that_it_had_collected() {
     let receivers = Receivers::start().await;
     let world = single_node(&receivers.table("hook", "webhook")).await;
     let hourly = |name: &str| json!({"name": "g", "interval": "1h", "rules": [{"alert": name, "search": "panic"}]});
+    world.put_group(1, &group("other", &[json!({"alert": "Pager", "search": "panic"})])).await;
     world.put_group(1, &hourly("Old")).await;
     push(&world, &[("db", 0, "panic 1")]).await;
-    receivers.wait_for_text("hook", "panic 1").await;
+    receivers.wait_for("hook", |all| notified(all, "Old").len() == 1).await;
     push(&world, &[("db", 0, "panic 2")]).await;
+    receivers.wait_for("hook", |all| notified(all, "Pager").len() == 2).await;
     world.put_group(1, &hourly("New")).await;
-    receivers.wait_for_text("hook", "panic 2").await;
+    receivers.wait_for("hook", |all| !notified(all, "New").is_empty()).await;
     assert_eq!(notified(&receivers.requests("hook"), "New"), ["db: panic 2"]);
 }

@@ -331,3 +331,15 @@ async fn the_collector_gets_its_topic_while_the_tier_is_down() {
     world.start_node(1).await;
     assert_eq!(produce(&mut listener.connect().await, "otlp_logs", &[&otlp("")]).await, Ok(1));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_merge_keeps_the_format_of_a_topic_and_names_the_difference() {
+    let ((world, listener), (merged, _listener)) = (start("", "").await, start("", "").await);
+    let (store, node) = (world.path_of("backups"), merged.url(1));
+    produce(&mut listener.connect().await, "otlp_logs", &[&otlp("")]).await.unwrap();
+    world.run(&["backup", "run", &store, "--node", &world.url(1)]).await;
+    merged.run(&["topic", "set", "otlp_logs", "--format", "raw", "--node", &node]).await;
+    let output = merged.command(&["restore", "--merge", "--from", &store, "--to", &node]).await;
+    assert!(String::from_utf8_lossy(&output.stderr).contains("topic set otlp_logs --format otlp"), "{output:?}");
+    assert_eq!(merged.get_decoded::<Value>(1, "/api/v1/topics").await["topics"][0]["format"], "raw");
+}

@@ -8,7 +8,7 @@ use millpond_client::http::{self, PushStreamEncoder};
 use millpond_core::label::{Labels, SERVICE_LABEL, is_label_name};
 use millpond_core::limits::{BATCH_RAW_BYTES_MAX, LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, STREAM_TTL};
 use millpond_core::normalize::{RecordRepair, fit};
-use millpond_core::record::Record;
+use millpond_core::record::{Record, SharedText};
 use serde::{Deserialize, Serialize};
 
 use super::days::{DAY, SECOND};
@@ -47,6 +47,7 @@ pub(super) struct Batch {
 pub(super) struct FittedRecord {
     labels: Labels,
     record: Record,
+    message_key: Option<SharedText>,
     is_truncated: bool,
     is_reshaped: bool,
     moved_labels: Vec<String>,
@@ -79,7 +80,10 @@ impl BatchBuilder {
         Self { added, selected, records_max, uncounted, streams: BTreeMap::new(), bytes: 0, batch: Batch::default() }
     }
 
-    pub(super) fn fit(&self, SourceRecord { mut labels, mut record, is_truncated, .. }: SourceRecord) -> FittedRecord {
+    pub(super) fn fit(
+        &self,
+        SourceRecord { mut labels, mut record, message_key, is_truncated, .. }: SourceRecord,
+    ) -> FittedRecord {
         let is_valid = |(name, value): &(&str, &str)| {
             is_label_name(name) && name.len() <= LABEL_NAME_BYTES_MAX && value.len() <= LABEL_VALUE_BYTES_MAX
         };
@@ -105,14 +109,16 @@ impl BatchBuilder {
         FittedRecord {
             labels,
             record,
+            message_key,
             is_truncated: is_truncated || repair == Some(RecordRepair::Truncated),
             is_reshaped: !moved_labels.is_empty() || repair == Some(RecordRepair::FieldsMoved),
             moved_labels,
         }
     }
 
-    fn cost(&self, FittedRecord { labels, record, .. }: &FittedRecord) -> usize {
-        let of_record = record.raw_bytes() + (1 + record.metadata.len()) * OVERHEAD_BYTES + LEVEL_BYTES;
+    fn cost(&self, FittedRecord { labels, record, message_key, .. }: &FittedRecord) -> usize {
+        let of_key = message_key.as_ref().map_or(0, |key| key.len() + OVERHEAD_BYTES);
+        let of_record = record.raw_bytes() + of_key + (1 + record.metadata.len()) * OVERHEAD_BYTES + LEVEL_BYTES;
         if self.streams.contains_key(labels) {
             return of_record;
         }
@@ -128,13 +134,14 @@ impl BatchBuilder {
     }
 
     pub(super) fn push(&mut self, fitted: &FittedRecord) {
-        let FittedRecord { labels, record, is_truncated, is_reshaped, moved_labels } = fitted;
+        let FittedRecord { labels, record, message_key, is_truncated, is_reshaped, moved_labels } = fitted;
         self.bytes += self.cost(fitted);
         let encoder = || PushStreamEncoder::new(selector(labels.iter()));
         let metadata = record.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        self.streams.entry(labels.clone()).or_insert_with(encoder).push(
+        self.streams.entry(labels.clone()).or_insert_with(encoder).push_split(
             record.timestamp,
             record.line.as_str(),
+            message_key.as_ref().map(SharedText::as_str),
             metadata,
         );
         self.batch.day = record.timestamp / DAY;

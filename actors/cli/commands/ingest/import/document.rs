@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use millpond_actors::runtime::timestamp;
-use millpond_core::normalize::{ORIGINAL_TIMESTAMP, RecordRepair};
+use millpond_core::normalize::{ORIGINAL_TIMESTAMP, RecordRepair, take_message_key};
 use millpond_core::protocol::{DecodeOptions, RequestBodyFormat, TimestampBounds, decode};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -37,11 +37,15 @@ impl Hit {
         let defaults = vec![("index", data_stream(&self.index).unwrap_or(&self.index).into())];
         // The indexed time stands in for the arrival time, so it is used if the document's own is missing or unreadable.
         let bounds = TimestampBounds { now: position, latest: position, oldest: None };
-        let (body, options) = (Bytes::from(source.get().to_owned()), DecodeOptions { defaults, ..Default::default() });
+        let (body, options) = (
+            Bytes::from(source.get().to_owned()),
+            DecodeOptions { defaults, keeps_message_keys: true, ..Default::default() },
+        );
         let mut decoded = decode(RequestBodyFormat::Document, &body, &bounds, &options)
             .with_context(|| problem("cannot be decoded"))?;
         let stored = decoded.streams.pop().and_then(|mut stream| Some((stream.records.pop()?, stream.labels)));
         let (mut record, labels) = stored.with_context(|| problem(&format!("is invalid: {}", decoded.refusals)))?;
+        let message_key = take_message_key(&mut record);
         // The document's own time may be more precise than the indexed one. Any other would move the record to another day.
         if record.timestamp.div_euclid(MILLISECOND) != position.div_euclid(MILLISECOND) {
             record.metadata.push((ORIGINAL_TIMESTAMP, timestamp::format(record.timestamp).into()));
@@ -53,6 +57,7 @@ impl Hit {
             identity: xxh3_64(format!("{}\n{}", self.index, self.id).as_bytes()),
             labels,
             record,
+            message_key,
             is_truncated: decoded.refusals.repairs.contains_key(&RecordRepair::Truncated),
         })
     }

@@ -221,7 +221,7 @@ fn record_of(labels: Labels, timestamp: i64, line: String, metadata: BTreeMap<St
     let identity = texts.fold(labels.hash(), |hash, text| xxh3_64_with_seed(text.as_bytes(), hash));
     let metadata = metadata.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
     let record = Record { timestamp, line: line.into(), metadata };
-    SourceRecord { position: timestamp, identity, labels, record, is_truncated: false }
+    SourceRecord { position: timestamp, identity, labels, record, message_key: None, is_truncated: false }
 }
 
 fn records_of(streams: Streams) -> Result<Vec<SourceRecord>> {

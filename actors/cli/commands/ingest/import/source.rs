@@ -3,7 +3,7 @@
 use anyhow::{Result, anyhow};
 use millpond_client::http::HttpResponse;
 use millpond_core::label::Labels;
-use millpond_core::record::Record;
+use millpond_core::record::{Record, SharedText};
 
 use super::days::TimeRange;
 use super::elasticsearch::Elasticsearch;
@@ -20,6 +20,8 @@ pub(super) struct SourceRecord {
     pub(super) identity: u64,
     pub(super) labels: Labels,
     pub(super) record: Record,
+    /// The member of a document that the line was, by which a pipeline may name it.
+    pub(super) message_key: Option<SharedText>,
     /// Whether part of the record was already cut off.
     pub(super) is_truncated: bool,
 }
