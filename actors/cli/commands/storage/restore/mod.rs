@@ -201,8 +201,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             );
         }
     }
-    topics::warn_of_other_formats(&target, saved.as_ref().map_or(&[], |saved| &saved.topics), args.merge).await;
-    finish(&store, &target, saved, progress, args.no_rules, args.tokens).await?;
+    finish(&store, &target, saved, progress, args.merge, args.no_rules, args.tokens).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -220,9 +219,11 @@ async fn finish(
     target: &RestoreTarget,
     saved: Option<BackupAccess>,
     mut progress: RestoreProgress,
+    merge: bool,
     no_rules: bool,
     with_tokens: bool,
 ) -> Result<()> {
+    topics::warn_of_other_formats(target, saved.as_ref().map_or(&[], |saved| &saved.topics), merge).await;
     // Rules come after the records, or they would alert on an empty cluster and on every restored record.
     if let Some(saved) = saved.as_ref().filter(|saved| !saved.rules.is_empty() && !progress.rules) {
         progress.rules = rules::restore(target, &saved.rules, no_rules).await?;
