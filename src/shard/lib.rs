@@ -393,6 +393,11 @@ impl Shard {
         if !keep.contains(&true) {
             return SubBatchOutcome::TooManyStreams;
         }
+        // Known streams go on although the limit was lowered.
+        if !keep.contains(&false) {
+            let (first, rows) = self.store(index, sub, l0, 0);
+            return SubBatchOutcome::Stored { first, rows };
+        }
         let Ok(kept) = l0.filter_streams(&keep) else { return SubBatchOutcome::Malformed };
         let refused = RefusedStreams::of(&l0, &kept, &keep);
         let (first, rows) = self.store(index, sub, kept, PARTIAL_FLAG);

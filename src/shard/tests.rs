@@ -461,6 +461,17 @@ fn a_seal_command_carries_its_hold_index_and_compaction_range() {
 }
 
 #[test]
+fn an_admission_keeps_its_encoding() {
+    let subs = vec![SubBatch { streams_max: Some(2), body: 3, ..sub(7, 0, Bytes::from_static(b"streams")) }];
+    let payload = Command::stamp(Command::encode_admissions(&subs), 5);
+    assert_eq!(Command::decode(&payload), Ok(Command::Admit { stamp: 5, subs }));
+    let golden = "b10e0000 3c2bd001 0500000000000000 01000000 07000000000000000000000000000000 \
+                  0300000000000000 00000000 07000000 03000000 73747265616d73"
+        .replace(' ', "");
+    assert_eq!(payload.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), golden);
+}
+
+#[test]
 fn a_drop_removes_only_sealed_records_and_is_never_undone() {
     let payload = Command::stamp(Command::encode_drop(Offset(12)), 5);
     assert_eq!(Command::decode(&payload), Ok(Command::Drop { stamp: 5, below: Offset(12) }));

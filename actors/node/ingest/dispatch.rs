@@ -367,7 +367,6 @@ impl IngestDispatcher {
         outcome: SubBatchOutcome,
     ) -> Option<QueuedShardBatch> {
         let request = carried.request;
-        let outcome = self.requests.get(&request).map_or(outcome, |open| open.whole_if_certain(&carried, outcome));
         let failure = match outcome {
             SubBatchOutcome::Stored { .. } => None,
             SubBatchOutcome::Conflict if self.record_item_outcome(&carried, BulkOutcome::Duplicate) => {
@@ -585,19 +584,6 @@ impl PendingIngestRequest {
         // the same idempotency key.
         let part = SubBatch { key: RequestIdempotencyKey::for_part_after_refusal(key, part), part: 0, ..carried.part };
         self.allow_partial.then_some(QueuedShardBatch { part, ..carried })
-    }
-
-    /// Under a lowered limit, a part counts as stored in part although none of its streams is refused. That must be so if it had only one.
-    /// It had the same ones if it is resent, or is the retry of a raw Kafka batch, whose stream no pipeline changes.
-    fn whole_if_certain(&self, carried: &QueuedShardBatch, outcome: SubBatchOutcome) -> SubBatchOutcome {
-        if let SubBatchOutcome::KnownInPart { first } = outcome
-            && !self.allow_partial
-            && (carried.is_resent || carried.part.sequence.is_some())
-            && EncodedBatch::open(carried.part.batch.clone()).is_ok_and(|batch| batch.streams().len() == 1)
-        {
-            return SubBatchOutcome::Known { first };
-        }
-        outcome
     }
 
     /// Fails an all-or-nothing request if any stream was rejected, although its other records may have been stored.
