@@ -44,6 +44,9 @@ pub struct KnownTopic {
     pub tenant: String,
     pub name: String,
     pub format: TopicFormat,
+    /// Set while it is unknown whether the Collector's topic has raw messages of an earlier release.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_provisional: bool,
 }
 
 impl CatalogueValue for KnownTopic {
@@ -53,6 +56,10 @@ impl CatalogueValue for KnownTopic {
 impl KnownTopic {
     /// The default topic of the OpenTelemetry Collector's exporter.
     pub const OF_COLLECTOR: &str = "otlp_logs";
+
+    pub fn new(tenant: &str, name: &str, format: TopicFormat) -> Self {
+        Self { tenant: tenant.to_owned(), name: name.to_owned(), format, is_provisional: false }
+    }
 
     pub fn object_name(tenant: &str, name: &str) -> String {
         object_name(tenant, name)

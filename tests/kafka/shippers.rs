@@ -256,9 +256,12 @@ async fn a_refused_beats_batch_takes_no_stream_and_a_lowered_limit_fails_no_stor
     assert_eq!(produce(&mut connection, "second", &["text"]).await, Ok(1));
     world.run(&["tenant", "set", "fake", "--streams", "1", "--node", &node]).await;
     assert_eq!(produce(&mut connection, "second", &["text"]).await, Ok(2));
-    let retried = batch_of(Some(Producer { id: 7, epoch: 0, sequence: 0 }), &["text"]);
-    for _attempt in 0..2 {
-        assert_eq!(connection.produce("second", 0, &retried).await.unwrap(), Ok(3));
+    world.run(&["topic", "set", "first", "--format", "otlp", "--node", &node]).await;
+    for (id, topic, offset) in [(7, "second", 3), (8, "first", 4)] {
+        let retried = batch_of(Some(Producer { id, epoch: 0, sequence: 0 }), &["text"]);
+        for _attempt in 0..2 {
+            assert_eq!(connection.produce(topic, 0, &retried).await.unwrap(), Ok(offset));
+        }
     }
 }
 
@@ -312,14 +315,18 @@ async fn a_line_of_text_in_the_collectors_topic_does_not_make_it_raw_when_it_is_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_collector_gets_its_topic_while_the_tier_is_down() {
+async fn the_collectors_topic_is_decoded_while_the_tier_is_down_and_raw_again_once_that_shows_raw_messages() {
     let store = tempfile::tempdir().unwrap();
     let (tier, gone) = (store.path().join("tier"), store.path().join("gone"));
     std::fs::create_dir(&tier).unwrap();
     let (mut world, listener) =
         start(SEAL_SOON, &format!("[tier]\nurl = 'file://{}'\nafter = '2s'\n", tier.display())).await;
     let old = Message { timestamp: message("").timestamp - 3 * 24 * 3_600_000, ..message("old") };
-    listener.connect().await.produce(TOPIC, 0, &batch(None, &[old])).await.unwrap().unwrap();
+    // This leaves what 0.2.0 does.
+    let node = world.url(1);
+    world.run(&["topic", "set", "otlp_logs", "--format", "raw", "--node", &node]).await;
+    listener.connect().await.produce("otlp_logs", 0, &batch(None, &[old])).await.unwrap().unwrap();
+    world.run(&["topic", "delete", "otlp_logs", "--node", &node]).await;
     let data = world.cluster.node(1).data.join("shards");
     wait_until("the record is only in the tier", WAIT_TIMEOUT, async || {
         let counts = [&tier, &data].map(|dir| crate::harness::files(dir, ".blocks").len());
@@ -327,9 +334,19 @@ async fn the_collector_gets_its_topic_while_the_tier_is_down() {
     })
     .await;
     world.cluster.node(1).kill().unwrap();
-    std::fs::rename(&tier, gone).unwrap();
+    std::fs::rename(&tier, &gone).unwrap();
     world.start_node(1).await;
-    assert_eq!(produce(&mut listener.connect().await, "otlp_logs", &[&otlp("")]).await, Ok(1));
+    let format_after_write = async || {
+        produce(&mut listener.connect().await, "otlp_logs", &[&otlp("")]).await.unwrap();
+        world.get_decoded::<Value>(1, "/api/v1/topics").await["topics"][0]["format"].clone()
+    };
+    assert_eq!([format_after_write().await, format_after_write().await], ["otlp"; 2]);
+    std::fs::rename(gone, tier).unwrap();
+    wait_until("the topic is raw", 2 * WAIT_TIMEOUT, async || {
+        let format = format_after_write().await;
+        if format == "raw" { Ok(()) } else { Err(format.to_string()) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use millpond_core::cluster::{Catalogue, ClusterCommand, ClusterState, UndecodableObject};
+use millpond_core::cluster::{Catalogue, ClusterCommand, ClusterState, UndecodableObject, Versioned};
 use millpond_core::id::{ClusterVersion, RaftIndex};
 use millpond_core::kafka::error::{ErrorCode, Refusal};
 use millpond_core::kafka::topic::{Feed, KnownTopic, Topic, check_name, tenant_prefix};
@@ -23,7 +23,7 @@ use millpond_core::time::nanos;
 use tokio::time::{Instant, timeout};
 
 use super::{KafkaHandle, own_scope};
-use crate::metadata::catalogue::{CatalogueError, update_catalogue};
+use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
 use crate::query::{QueryRequest, QueryScope};
 use crate::runtime::supervision::{lock_unpoisoned, spawn_for_request};
 use crate::runtime::tenant_slots::TenantSlots;
@@ -42,6 +42,8 @@ struct UnknownTopics {
     searched_at: Option<Instant>,
     /// When a new topic could last not be stored.
     failed_at: Option<Instant>,
+    /// The earliest time for the next search for a provisional format.
+    settles_at: Option<Instant>,
     /// Each has the time at which a producer last asked for it, unless a search has found its records. kafka-go sends nothing until its
     /// topic is listed.
     names: BTreeMap<String, Option<Instant>>,
@@ -75,7 +77,8 @@ impl UnknownTopics {
 
     fn is_worth_keeping(&self) -> bool {
         let is_recent = |time| is_within(time, limits::KAFKA_TOPICS_FOUND_EVERY);
-        is_recent(self.searched_at.max(self.failed_at)) || self.names.values().any(|at| at.is_none() || is_recent(*at))
+        is_recent(self.searched_at.max(self.failed_at).max(self.settles_at))
+            || self.names.values().any(|at| at.is_none() || is_recent(*at))
     }
 }
 
@@ -129,15 +132,13 @@ pub(super) fn is_known(catalogue: &Catalogue, tenant: &str, name: &str) -> bool 
 }
 
 impl KafkaHandle {
-    fn stored_format(&self, tenant: &str, name: &str) -> Result<Option<TopicFormat>, Refusal> {
-        let stored = self
-            .context
-            .state
-            .cluster()
-            .current()
-            .catalogue()
-            .get::<KnownTopic>(&KnownTopic::object_name(tenant, name));
-        Ok(stored.map_err(|error| ErrorCode::KafkaStorageError.because(error))?.map(|topic| topic.value.format))
+    fn stored_topic(&self, tenant: &str, name: &str) -> Result<Option<Versioned<KnownTopic>>, Refusal> {
+        let stored = self.context.state.cluster().current().catalogue().get(&KnownTopic::object_name(tenant, name));
+        stored.map_err(|error| ErrorCode::KafkaStorageError.because(error))
+    }
+
+    fn stored_format(&self, tenant: &str, name: &str) -> Result<TopicFormat, Refusal> {
+        Ok(self.stored_topic(tenant, name)?.map(|stored| stored.value.format).unwrap_or_default())
     }
 
     /// Returns the format of a producer's messages, and makes a new topic known. If that fails, they are stored raw, unless the topic might
@@ -149,13 +150,17 @@ impl KafkaHandle {
             drop(timeout(limits::CATCH_UP_WAIT, freshness.catch_up()).await);
         }
         if is_known(self.context.state.cluster().current().catalogue(), tenant, name) {
-            return Ok(self.stored_format(tenant, name)?.unwrap_or_default());
+            match self.stored_topic(tenant, name)? {
+                Some(stored) if stored.value.is_provisional => self.settle_format(stored).await,
+                stored => return Ok(stored.map(|stored| stored.value.format).unwrap_or_default()),
+            }
+            return self.stored_format(tenant, name);
         }
         let is_needed = name == KnownTopic::OF_COLLECTOR;
         let has_failed = self.topics.with(tenant, |topics| is_within(topics.failed_at, limits::KAFKA_TOPICS_RETRY));
         if is_needed || !has_failed {
             match self.create_topic(tenant, name).await {
-                Ok(_) => return Ok(self.stored_format(tenant, name)?.unwrap_or_default()),
+                Ok(_) => return self.stored_format(tenant, name),
                 Err(NewTopicError::OldCluster) => {}
                 Err(error) if is_needed => return Err(error.into()),
                 Err(error) => {
@@ -165,7 +170,7 @@ impl KafkaHandle {
             }
         }
         self.topics.with(tenant, |topics| topics.note_request(name));
-        Ok(self.stored_format(tenant, name)?.unwrap_or_default())
+        self.stored_format(tenant, name)
     }
 
     /// Returns false if the name is known already.
@@ -178,11 +183,16 @@ impl KafkaHandle {
             if is_known(cluster.catalogue(), tenant, name) {
                 return Ok(None);
             }
-            let is_decoded = name == KnownTopic::OF_COLLECTOR && !self.has_raw_messages(tenant, name).await?;
-            let format = if is_decoded { TopicFormat::Otlp } else { TopicFormat::Raw };
-            let topic = KnownTopic { tenant: tenant.to_owned(), name: name.to_owned(), format };
+            let is_collectors = name == KnownTopic::OF_COLLECTOR;
+            let topic = if is_collectors {
+                self.new_collectors_topic(tenant).await?
+            } else {
+                KnownTopic::new(tenant, name, TopicFormat::Raw)
+            };
             let command = ClusterCommand::create_object(&KnownTopic::object_name(tenant, name), &topic);
-            Ok::<_, NewTopicError>(Some(cluster.within_quota([topic.tenant], command)))
+            // The Collector is refused until its topic is stored, so the quota must not apply to one that it has been using.
+            let is_limited = !is_collectors || topic.format != TopicFormat::Raw;
+            Ok::<_, NewTopicError>(Some(cluster.within_quota(is_limited.then_some(topic.tenant), command)))
         };
         let create = async {
             let _turn = self.topics.storing.acquire(tenant).await;
@@ -211,20 +221,56 @@ impl KafkaHandle {
         self.queries.evaluate(QueryRequest::complete(Query::Logs(newest), scope), has_records).await
     }
 
-    /// The consumers of such a topic expect its messages unchanged. Older records may be in a tier that is slow or down, which must not stop
-    /// the producers.
-    async fn has_raw_messages(&self, tenant: &str, name: &str) -> Result<bool, QueryError> {
+    /// Returns the Collector's topic. The consumers of one with raw messages expect them unchanged. The recent records are searched first,
+    /// because they need no tier.
+    async fn collectors_topic(&self, tenant: &str, deadline: Duration) -> Result<KnownTopic, QueryError> {
+        let name = KnownTopic::OF_COLLECTOR;
         let search = |times| self.has_records(Topic::of_raw_messages(name), times, own_scope(Some(tenant)));
         let local_for = self.context.config().cluster.tier.as_ref().map(|tier| tier.after.0);
         let recent = local_for.map_or(0, |age| self.context.now().saturating_sub(nanos(age))).max(self.found_since());
-        if search(recent..i64::MAX).await? {
-            return Ok(true);
+        let is_raw = async { Ok(search(recent..i64::MAX).await? || search(0..recent).await?) };
+        let is_raw = timeout(deadline, is_raw).await.unwrap_or(Err(QueryError::Deadline))?;
+        Ok(KnownTopic::new(tenant, name, if is_raw { TopicFormat::Raw } else { TopicFormat::Otlp }))
+    }
+
+    /// A tier that is slow or down must not stop the producers, and raw messages would escape redaction. So the topic is decoded until
+    /// [`Self::settle_format`] knows better. A producer waits out any shorter trouble.
+    async fn new_collectors_topic(&self, tenant: &str) -> Result<KnownTopic, QueryError> {
+        match self.collectors_topic(tenant, limits::KAFKA_TOPICS_DEADLINE / 2).await {
+            Err(error @ (QueryError::Busy { .. } | QueryError::TooManyQueries { .. } | QueryError::Cancelled)) => {
+                Err(error)
+            }
+            Err(error) => {
+                self.queries.shard_ends().await?.into_iter().try_for_each(|end| end.map(drop))?;
+                tracing::warn!(name: "topic_format_provisional", tenant, %error, "the Collector's topic is decoded until its older days can be searched");
+                Ok(KnownTopic {
+                    is_provisional: true,
+                    ..KnownTopic::new(tenant, KnownTopic::OF_COLLECTOR, TopicFormat::Otlp)
+                })
+            }
+            found => found,
         }
-        let older = timeout(limits::KAFKA_TOPICS_DEADLINE / 2, search(0..recent)).await;
-        older.unwrap_or(Err(QueryError::Deadline)).or_else(|error| {
-            tracing::warn!(name: "topic_taken_as_new", tenant, topic = name, %error, "cannot search older days for the topic, so its messages are decoded");
-            Ok(false)
-        })
+    }
+
+    /// Searches again for the format of a provisional topic, if that is due. The search goes on when the producer stops waiting.
+    async fn settle_format(&self, stored: Versioned<KnownTopic>) {
+        let (kafka, deadline) = (self.clone(), limits::KAFKA_TOPICS_FOUND_EVERY);
+        let is_due = self.topics.with(&stored.value.tenant, |topics| {
+            let is_due = topics.settles_at.is_none_or(|at| at <= Instant::now());
+            is_due.then(|| topics.settles_at = Some(Instant::now() + deadline))
+        });
+        let Some(()) = is_due else { return };
+        let settle = spawn_for_request(async move {
+            let (context, tenant) = (&kafka.context, &stored.value.tenant);
+            if let Ok(topic) = kafka.collectors_topic(tenant, deadline).await
+                && change_catalogue(context, stored.replace(&topic)).await.is_ok()
+            {
+                tracing::info!(name: "topic_format_settled", tenant, format = %topic.format, "the Collector's topic has its final format");
+                drop(context.current_cluster().await);
+            }
+            kafka.topics.with(tenant, |topics| topics.settles_at = Some(Instant::now() + limits::KAFKA_TOPICS_RETRY));
+        });
+        drop(timeout(limits::KAFKA_TOPICS_DEADLINE / 2, settle).await);
     }
 
     async fn find_topics(&self, tenant: &str) -> Result<Vec<String>, QueryError> {
@@ -270,7 +316,7 @@ impl KafkaHandle {
             let mut topics: Vec<KnownTopic> =
                 stored.map(|stored| Ok(stored?.value)).collect::<Result<_, UndecodableObject>>()?;
             let unknown = unknown.into_iter().filter(|name| !is_known(catalogue, &own, name));
-            topics.extend(unknown.map(|name| KnownTopic { tenant: own.clone(), name, format: TopicFormat::Raw }));
+            topics.extend(unknown.map(|name| KnownTopic::new(&own, &name, TopicFormat::Raw)));
             topics.retain(|topic| Feed::version(catalogue, &own, &topic.name) == RaftIndex(0));
             KnownTopic::retain_selected(&mut topics, &selector);
             topics.sort_by(|one, other| one.name.cmp(&other.name));

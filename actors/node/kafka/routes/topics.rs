@@ -33,7 +33,7 @@ pub(super) async fn list(kafka: KafkaHandle, request: Request) -> Result<Respons
         tenants.0.clone().or_else(|| Some([login::tenant(&principal, None, "").ok()?].into())).into_iter().flatten()
     {
         let names = kafka.unknown_topics(&tenant).await.into_iter();
-        unknown.extend(names.map(|name| KnownTopic { tenant: tenant.clone(), name, format: TopicFormat::Raw }));
+        unknown.extend(names.map(|name| KnownTopic::new(&tenant, &name, TopicFormat::Raw)));
     }
     let cluster = kafka.context.current_cluster().await?;
     let build = move || {
@@ -50,7 +50,7 @@ pub(super) async fn list(kafka: KafkaHandle, request: Request) -> Result<Respons
         let mut topics = Vec::from_iter(all.filter(|topic| tenants.contains(&topic.tenant) && !is_feed(topic)));
         KnownTopic::retain_selected(&mut topics, &principal.grant.matchers);
         topics.sort_by(|one, other| (&one.tenant, &one.name).cmp(&(&other.tenant, &other.name)));
-        let listed = |KnownTopic { tenant, name, format }| ListedTopic { tenant, name, format };
+        let listed = |KnownTopic { tenant, name, format, .. }| ListedTopic { tenant, name, format };
         Ok(TopicList { topics: topics.into_iter().map(listed).collect() })
     };
     json_listing(&kafka.context, owner, build).await
@@ -60,21 +60,21 @@ pub(super) async fn put(kafka: KafkaHandle, request: Request) -> Result<Response
     let ((tenant, name), is_restore) = (target(&request)?, is_restore(&request)?);
     let TopicRequest { format } = read_json_limited(request, BODY_BYTES_MAX).await?;
     let before = upgraded_cluster(&kafka.context, ClusterVersion::RECOVERY, "topics with a format").await?;
-    let (object, topic) = (KnownTopic::object_name(&tenant, &name), KnownTopic { tenant, name, format });
+    let (object, topic) = (KnownTopic::object_name(&tenant, &name), KnownTopic::new(&tenant, &name, format));
     let decide = async |cluster: Arc<ClusterState>| {
         if !is_restore && Feed::version(cluster.catalogue(), &topic.tenant, &topic.name) > RaftIndex(0) {
             let why = format!("{} is a feed, which takes no messages; choose another name", topic.name);
             return Err(RequestError::new(StatusCode::CONFLICT, why));
         }
         // A producer may have created a raw topic before the restore came to it.
-        let stays =
-            |old: Versioned<KnownTopic>| old.value == topic || is_restore && old.value.format != TopicFormat::Raw;
+        let stays = |old: Versioned<KnownTopic>| {
+            old.value == topic || is_restore && old.value.format != TopicFormat::Raw && !old.value.is_provisional
+        };
         let is_changed = !cluster.catalogue().get(&object).map_err(unavailable)?.is_some_and(stays);
         let limited = (!is_restore).then(|| topic.tenant.clone());
         Ok(is_changed.then(|| cluster.within_quota(limited, cluster.catalogue().put(&object, &topic))))
     };
     let changed = update_catalogue(&kafka.context, before, decide).await?;
-    let KnownTopic { tenant, name, .. } = topic;
     let detail = format!("set the topic {name} of tenant {tenant} to {format}");
     // A restore would wait for an absent node with each of its topics.
     let unconfirmed_nodes = if is_restore { Vec::new() } else { unconfirmed_nodes(&kafka.context).await? };

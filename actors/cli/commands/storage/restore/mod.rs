@@ -26,6 +26,7 @@ use millpond_actors::backup::store::BackupStore;
 use millpond_actors::runtime::timestamp;
 use millpond_api::backup::BackupReport;
 use millpond_api::restore::{RESTORE_STEPS_PATH, RestoreStep, RestoreStepReport, RestoreStepRequest};
+use millpond_client::http::HttpResponse;
 use millpond_core::backup::{BackupAccess, RestoreOrigin, RestoreProgress, TenantLimitsRestorePlan};
 use millpond_core::config::BackupStoreUrl;
 use millpond_core::id::ClusterId;
@@ -223,7 +224,12 @@ async fn finish(
     no_rules: bool,
     with_tokens: bool,
 ) -> Result<()> {
-    topics::warn_of_other_formats(target, saved.as_ref().map_or(&[], |saved| &saved.topics), merge).await;
+    let topics = saved.as_ref().map_or(&[][..], |saved| &saved.topics);
+    if let Err(error) = topics::warn_of_other_formats(target, topics, merge).await {
+        eprintln!(
+            "warning: cannot compare the formats of the topics ({error:#}); check them with `millpond topic list`"
+        );
+    }
     // Rules come after the records, or they would alert on an empty cluster and on every restored record.
     if let Some(saved) = saved.as_ref().filter(|saved| !saved.rules.is_empty() && !progress.rules) {
         progress.rules = rules::restore(target, &saved.rules, no_rules).await?;
@@ -346,26 +352,34 @@ impl RestoreTarget {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<T> {
-        let response = self.client.request(method, path, headers, body).await?;
-        if !response.status.is_success() {
-            return Err(refusal(path, response.status, &escaped(response.text().trim())));
-        }
-        serde_json::from_slice(&response.body).context("unexpected response")
+        decoded(path, &self.client.request(method, path, headers, body).await?)
     }
 
-    /// Sends a restore step, such as restoring tokens, to the cluster. Returns `None` if the cluster is too old to support this endpoint.
+    /// Returns `None` if the cluster is too old to have this endpoint.
+    async fn request_if_supported<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<Option<T>> {
+        let response = self.client.request(method, path, headers, body).await?;
+        (response.status != StatusCode::NOT_FOUND).then(|| decoded(path, &response)).transpose()
+    }
+
+    /// Sends a restore step, such as restoring tokens, to the cluster. Returns `None` if the cluster is too old for that.
     async fn step(&self, step: RestoreStep) -> Result<Option<RestoreStepReport>> {
         let body = serde_json::to_vec(&RestoreStepRequest { backup: self.backup.clone(), step })?;
         let headers = [("content-type", "application/json")];
-        let answer = self.client.request(Method::POST, RESTORE_STEPS_PATH, &headers, body.into()).await?;
-        if answer.status == StatusCode::NOT_FOUND {
-            return Ok(None);
-        }
-        if !answer.status.is_success() {
-            return Err(refusal(RESTORE_STEPS_PATH, answer.status, &answer.text()));
-        }
-        serde_json::from_slice(&answer.body).context("unexpected response")
+        self.request_if_supported(Method::POST, RESTORE_STEPS_PATH, &headers, body.into()).await
     }
+}
+
+fn decoded<T: DeserializeOwned>(path: &str, response: &HttpResponse) -> Result<T> {
+    if !response.status.is_success() {
+        return Err(refusal(path, response.status, &escaped(response.text().trim())));
+    }
+    serde_json::from_slice(&response.body).context("unexpected response")
 }
 
 fn refusal(url: &str, status: StatusCode, text: &str) -> anyhow::Error {
