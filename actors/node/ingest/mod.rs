@@ -53,9 +53,6 @@ pub struct IngestSubmission {
     pub pipeline: Option<Arc<Pipeline>>,
 }
 
-/// The request header that sets [`ImportOptions::is_split`].
-pub const SPLIT_HEADER: &str = "x-millpond-split";
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ImportOptions {
     /// Whether the records are documents that the importer has split into their message and fields.

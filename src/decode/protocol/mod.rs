@@ -61,6 +61,9 @@ pub const SHARDS_HEADER: &str = "x-millpond-shards";
 /// The request header that makes the Loki push endpoint repair records, as other protocols do. See [`DecodeOptions::lenient`].
 pub const LENIENT_HEADER: &str = "x-millpond-lenient";
 
+/// The request header which says that an import has split its documents into a line and fields, as a bulk request would.
+pub const SPLIT_HEADER: &str = "x-millpond-split";
+
 /// The version of the decoding rules, which is mixed into a request's idempotency key. Increment it whenever a body decodes to different
 /// records than in the previous release. A request is written in parts, which shards deduplicate by key and part number only, so a retry
 /// after an upgrade would otherwise be skipped even though its parts hold different records.

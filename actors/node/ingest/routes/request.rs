@@ -5,12 +5,14 @@ use millpond_api::restore::RESTORE_PARTITION_HEADER;
 use millpond_core::access::Principal;
 use millpond_core::id::{IdempotencyKey, ShardId};
 use millpond_core::limits;
-use millpond_core::protocol::{ContentEncoding, DecodeOptions, LENIENT_HEADER, ProtocolError, RequestBodyFormat};
+use millpond_core::protocol::{
+    ContentEncoding, DecodeOptions, LENIENT_HEADER, ProtocolError, RequestBodyFormat, SPLIT_HEADER,
+};
 
 use crate::http::common::headers::{header_text, tenant_header};
 use crate::http::common::params::RequestParams;
 use crate::http::error::RequestError;
-use crate::ingest::{ImportOptions, RetryDetection, SPLIT_HEADER, SubmissionContent};
+use crate::ingest::{ImportOptions, RetryDetection, SubmissionContent};
 use crate::listeners::port::PortSettings;
 
 /// The header that lists the fields to turn into labels, for clients that cannot add URL parameters.

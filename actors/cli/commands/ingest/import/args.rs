@@ -30,7 +30,8 @@ const SOURCE: &str = "Source access";
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(120);
 
 const NOTES: &str = "If an import fails or is killed, run the same command again to resume it. Each record is stored once. At the end, the counts
-of the source and the target are compared for each day. An import requires the `admin` role for the target tenant.
+of the source and the target are compared for each day. An import requires the `admin` role for the target tenant. It stops
+before a record that the tenant's pipeline would take out of the selector or the day.
 
 Exit codes: 0 all records are stored and the counts match, 1 a failure, a difference, or rejected or truncated records, 2 usage
 error.";

@@ -5,13 +5,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
-use millpond_actors::ingest::SPLIT_HEADER;
 use millpond_api::access::TokenReport;
 use millpond_api::backup::BackupReport;
 use millpond_api::pipelines::{PIPELINE_PATH, PipelineReport};
 use millpond_api::rules::{IMPORT_NOTICE_PATH, ImportNotice, RULES_PATH, RulesReport, Success};
 use millpond_core::access::{Role, SINGLE_TENANT};
-use millpond_core::protocol::LENIENT_HEADER;
+use millpond_core::protocol::{LENIENT_HEADER, SPLIT_HEADER};
 use millpond_core::time::to_rfc3339;
 use serde::Deserialize;
 
@@ -123,7 +122,7 @@ impl Target {
         }
         let report: PipelineReport =
             serde_json::from_slice(&response.body).map_err(|_| rejection(PIPELINE_PATH, &response))?;
-        PipelineCheck::new(&report.source, &self.selector, range, self.is_split)
+        PipelineCheck::new(&report.source, &self.selector, range, self.is_split).map(Some)
     }
 
     /// Stores a batch on a majority of replicas. Fails unless each record is either stored or rejected for good.

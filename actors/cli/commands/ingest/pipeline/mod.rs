@@ -2,7 +2,7 @@
 
 mod changes;
 mod file;
-mod samples;
+pub(super) mod samples;
 mod stored;
 mod test;
 

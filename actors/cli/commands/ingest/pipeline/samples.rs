@@ -4,12 +4,14 @@ use std::io::{self, BufRead};
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+use bytes::Bytes;
 use millpond_agent::input::{self, InputLogLine, ParseOptions};
 use millpond_client::http::{PushStreamEncoder, encode};
 use millpond_core::label::Labels;
 use millpond_core::normalize::RecordNormalizer;
 use millpond_core::protocol::{
-    ContentEncoding, DecodeOptions, RequestBodyFormat, TimestampBounds, decode, decompress_body,
+    ContentEncoding, DecodeOptions, DecodedRequest, ProtocolError, RequestBodyFormat, TimestampBounds, decode,
+    decompress_body,
 };
 use millpond_core::reader::{LogReader, RecordAtLine};
 use millpond_core::record::{Record, StreamRecords};
@@ -34,9 +36,20 @@ impl Sample {
 }
 
 /// Returns the timestamps that a node without retention accepts.
-pub(super) fn accepted_times() -> TimestampBounds {
+pub(crate) fn accepted_times() -> TimestampBounds {
     let now = now();
     TimestampBounds { now, latest: now, oldest: None }
+}
+
+/// Decodes a Loki push as a node with a pipeline does.
+pub(crate) fn decode_push(
+    body: Bytes,
+    lenient: bool,
+    bounds: &TimestampBounds,
+) -> Result<DecodedRequest, ProtocolError> {
+    let format = RequestBodyFormat::LokiProtobuf;
+    let options = DecodeOptions { lenient, keeps_message_keys: true, ..DecodeOptions::default() };
+    decode(format, &decompress_body(format, ContentEncoding::Identity, body, &mut |_| true)?, bounds, &options)
 }
 
 pub(super) fn from_stored(stored: &records::Record) -> Sample {
@@ -117,12 +130,7 @@ impl LogFileSamples {
         let metadata = line.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let message_key = sent_message_key(&line);
         stream.push_split(line.timestamp.unwrap_or(bounds.now), &line.text, message_key, metadata);
-        let (format, options) = (
-            RequestBodyFormat::LokiProtobuf,
-            DecodeOptions { lenient: true, keeps_message_keys: true, ..DecodeOptions::default() },
-        );
-        let body = decompress_body(format, ContentEncoding::Identity, encode([&stream]), &mut |_| true);
-        let request = body.and_then(|body| decode(format, &body, &bounds, &options));
+        let request = decode_push(encode([&stream]), true, &bounds);
         let request = request.map_err(|error| format!("line {number}: {error}"))?;
         let refusal = || format!("line {number}: {}", request.refusals.to_string().trim().replace('\n', " "));
         Sample::first_of(request.streams).ok_or_else(refusal)
