@@ -1,6 +1,7 @@
 //! Alerting and recording rules, without clocks, queries or requests.
 //!
-//! 1. [`file`] reads YAML into a [`spec::GroupSpec`], which [`stored`] keeps in the catalogue and [`rule`] compiles.
+//! 1. [`file`] reads YAML into a [`spec::GroupSpec`], which [`stored`] keeps in the catalogue and [`rule`] compiles. [`lineage`]
+//!    links a new rule to those that it stands for.
 //! 2. [`alerts`] turns a metric query's results into transitions at the times of [`schedule`]. [`matches`] does so for single records.
 //! 3. [`state`] holds a rule's alerts together with the notifications that it owes, so one commit stores both.
 //! 4. [`message`] decides what a receiver is told and [`payload`] formats it, or an operator's [`body`]. [`silence`] holds it back.
@@ -13,6 +14,7 @@ pub mod backtest;
 pub mod body;
 pub mod file;
 pub mod imports;
+pub mod lineage;
 pub mod matches;
 pub mod message;
 pub mod payload;

@@ -149,6 +149,8 @@ pub struct Rule {
     /// The rule as written, with the labels of its group added.
     pub spec: RuleSpec,
     pub query: RuleQuery,
+    /// See [`query_hash`].
+    pub query_hash: u64,
     pub schedule: Schedule,
     pub query_offset: i64,
     /// The maximum number of alerts or series.
@@ -199,6 +201,7 @@ impl Rule {
                     ..spec.clone()
                 },
                 query: RuleQuery::parse(spec)?,
+                query_hash: query_hash(&group.tenant, &group.selector, spec),
                 schedule,
                 query_offset: nanos(group.spec.query_offset),
                 limit: if group.spec.limit == 0 { usize::MAX } else { group.spec.limit as usize },
@@ -211,10 +214,6 @@ impl Rule {
 
     pub fn is_match_rule(&self) -> bool {
         matches!(self.query, RuleQuery::Match { .. })
-    }
-
-    pub fn query_hash(&self) -> u64 {
-        query_hash(&self.identity.tenant, &self.identity.selector, &self.spec)
     }
 
     /// Returns the query in LogQL.

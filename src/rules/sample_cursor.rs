@@ -22,9 +22,6 @@ fn at_or_before(rule: &Rule, time: i64) -> i64 {
     rule.schedule.at_or_before(time + rule.query_offset) - rule.query_offset
 }
 
-/// A rule that records the metric, and the time before which it is not evaluated.
-pub type Recorder = (Arc<Rule>, i64);
-
 /// Where the next samples are. All times in it are evaluated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unsent {
@@ -36,7 +33,7 @@ pub enum Unsent {
 #[derive(Clone, Debug)]
 pub struct SampleCursor {
     /// Empty once all are deleted.
-    rules: Vec<Recorder>,
+    rules: Vec<Arc<Rule>>,
     sent: i64,
     /// The last time that a search has found samples or a rule was evaluated for, or 0.
     last_samples: i64,
@@ -52,10 +49,8 @@ pub struct SampleCursor {
 
 impl SampleCursor {
     /// `has_deleted_rules` says that the metric may have samples from before its `rules` began.
-    pub fn new(rules: Vec<Recorder>, has_deleted_rules: bool, checkpoint: Checkpoint, now: i64) -> Self {
-        let of_rules = rules
-            .iter()
-            .map(|(rule, first)| checkpoint.sent_through(*first, rule.query_offset).max(first - rule.query_offset));
+    pub fn new(rules: Vec<Arc<Rule>>, has_deleted_rules: bool, checkpoint: Checkpoint, now: i64) -> Self {
+        let of_rules = rules.iter().map(|rule| checkpoint.resume(&rule.origin, rule.query_offset));
         let sent = of_rules.chain(has_deleted_rules.then_some(checkpoint.through)).min().unwrap_or(now);
         Self {
             rules,
@@ -68,9 +63,9 @@ impl SampleCursor {
         }
     }
 
-    pub fn set_rules(&mut self, rules: Vec<Recorder>, now: i64) {
-        let schedules = |rules: &[Recorder]| {
-            BTreeMap::from_iter(rules.iter().map(|(rule, _)| (group_of(rule), (rule.schedule, rule.query_offset))))
+    pub fn set_rules(&mut self, rules: Vec<Arc<Rule>>, now: i64) {
+        let schedules = |rules: &[Arc<Rule>]| {
+            BTreeMap::from_iter(rules.iter().map(|rule| (group_of(rule), (rule.schedule, rule.query_offset))))
         };
         let (old, new) = (schedules(&self.rules), schedules(&rules));
         self.rules = rules;
@@ -79,8 +74,8 @@ impl SampleCursor {
         }
         // The cursor may have passed the time at which another group begins. It goes behind samples that it has sent only if that group
         // joins others, because it then has series of its own.
-        let added = self.rules.iter().filter(|(rule, _)| !old.contains_key(&group_of(rule)));
-        let first = added.map(|(rule, first)| first - rule.query_offset).min().unwrap_or(i64::MAX);
+        let added = self.rules.iter().filter(|rule| !old.contains_key(&group_of(rule)));
+        let first = added.map(|rule| rule.origin.lineage().first - rule.query_offset).min().unwrap_or(i64::MAX);
         let joins = new.keys().any(|group| old.contains_key(group));
         let first = if joins { first } else { first.max(self.last_samples) };
         if first < self.sent {
@@ -113,14 +108,15 @@ impl SampleCursor {
     }
 
     fn longest_offset(&self) -> i64 {
-        self.rules.iter().map(|(rule, _)| rule.query_offset).max().unwrap_or(0)
+        self.rules.iter().map(|rule| rule.query_offset).max().unwrap_or(0)
     }
 
     /// Passes the evaluations that are too old to send, and returns their number.
     pub fn skip_old(&mut self, now: i64) -> u64 {
         let mut missed = BTreeMap::new();
-        for (rule, first) in &self.rules {
-            let (next, count) = rule.schedule.next((self.sent + rule.query_offset).max(*first), now);
+        for rule in &self.rules {
+            let first = rule.origin.lineage().first;
+            let (next, count) = rule.schedule.next((self.sent + rule.query_offset).max(first), now);
             missed.extend(
                 (count > 0).then(|| (group_of(rule), (next - rule.schedule.interval - rule.query_offset, count))),
             );
@@ -133,7 +129,7 @@ impl SampleCursor {
 
     /// `pending` returns the time of a rule's next evaluation.
     pub fn next(&mut self, pending: impl Fn(&Rule) -> i64, now: i64) -> Option<Unsent> {
-        let rules = || self.rules.iter().map(|(rule, _)| rule);
+        let rules = || self.rules.iter();
         let complete = rules().map(|rule| now.min(pending(rule) - 1) - rule.query_offset).min().unwrap_or(now);
         let due = rules()
             .map(|rule| rule.schedule.after(self.changed_at.max(self.sent + rule.query_offset)) - rule.query_offset);
@@ -152,7 +148,7 @@ impl SampleCursor {
     /// Returns the rule that was evaluated for `time`, if that is certain.
     fn evaluated_for(&self, time: i64, has_samples: bool) -> Option<&Rule> {
         let is_evaluated = |rule: &&Rule| has_samples || time + rule.query_offset > self.changed_at;
-        self.rules.iter().map(|(rule, _)| &**rule).filter(is_evaluated).find(|rule| at_or_before(rule, time) == time)
+        self.rules.iter().map(|rule| &**rule).filter(is_evaluated).find(|rule| at_or_before(rule, time) == time)
     }
 
     /// Returns the time of the samples whose series end at `time`, unless they have one there. Those between may be another group's.
@@ -181,15 +177,15 @@ mod tests {
     const SECOND: i64 = 1_000_000_000;
     const START: i64 = 100_000 * SECOND;
 
-    fn rule(group: &str, since: i64) -> Recorder {
+    fn rule(group: &str, since: i64) -> Arc<Rule> {
         let spec = parse_group(&format!("{{{group}, rules: [{{record: m, expr: vector(1)}}]}}")).unwrap();
         let (tenant, namespace, author, selector) = Default::default();
         let group = OwnedGroup { tenant, namespace, author, selector, spec };
-        (Rule::all_of(&StoredGroup::new(group, None, since, vec![None])).unwrap().remove(0).into(), since)
+        Rule::all_of(&StoredGroup::new(group, None, since, vec![None])).unwrap().remove(0).into()
     }
 
     /// Returns the times of a rule's samples from the evaluations after `from` through `to`.
-    fn recorded((rule, _): &Recorder, from: i64, to: i64) -> Vec<i64> {
+    fn recorded(rule: &Rule, from: i64, to: i64) -> Vec<i64> {
         let times = std::iter::successors(Some(rule.schedule.after(from)), |at| Some(rule.schedule.after(*at)));
         times.take_while(|at| *at <= to).map(|at| at - rule.query_offset).collect()
     }
@@ -214,7 +210,7 @@ mod tests {
         sent.iter().map(|(time, _)| *time).collect()
     }
 
-    fn cursor(rules: &[&Recorder]) -> SampleCursor {
+    fn cursor(rules: &[&Arc<Rule>]) -> SampleCursor {
         SampleCursor::new(rules.iter().copied().cloned().collect(), false, Checkpoint { through: 0 }, START)
     }
 

@@ -3,17 +3,16 @@
 //! Groups and states are MessagePack with field names, compressed with zstd, because their texts and labels repeat. Their names start with
 //! a hash of the tenant, so a tenant's objects can be listed without decoding others.
 
-use std::collections::BTreeMap;
 use std::io::Read as _;
 
 use millpond_base::limits;
 use millpond_base::matcher::Matcher;
-use millpond_base::time::nanos;
-use millpond_cluster::{CatalogueValue, Owner, QuotaKind};
+use millpond_cluster::{Catalogue, CatalogueValue, Owner, QuotaKind, UndecodableObject};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
+use crate::lineage::Lineage;
 use crate::silence::Silence;
 use crate::spec::{GroupSpec, RuleSpec};
 
@@ -48,9 +47,9 @@ pub struct RuleOrigin {
     /// The `query_offset` with which that id began, if it has changed since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_offset: Option<i64>,
-    /// When the rules began that this one may stand for: those that it replaced in its group, or that had its query in another.
+    /// Set if the rule has predecessors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub continues_from: Option<i64>,
+    pub inherited: Option<Lineage>,
 }
 
 impl RuleOrigin {
@@ -58,13 +57,8 @@ impl RuleOrigin {
         self.samples_id.as_ref().unwrap_or(&self.id)
     }
 
-    /// Returns when the rule or its predecessors began. Only the evaluator knows where those have stopped.
-    pub fn lineage_since(&self) -> i64 {
-        self.continues_from.map_or(self.since, |earlier| earlier.min(self.since))
-    }
-
-    fn is_metric_rule_missing_in(&self, others: &[Self]) -> bool {
-        self.offsets.is_none() && others.iter().all(|other| other.id != self.id)
+    pub fn lineage(&self) -> Lineage {
+        self.inherited.unwrap_or(Lineage { since: self.since, first: self.since })
     }
 }
 
@@ -86,10 +80,16 @@ impl Checkpoint {
     /// The name of the one which records that their samples have been sent.
     pub const OF_REMOTE_WRITE: &str = "remote-write";
 
-    /// Returns the time through which a rule's samples have been sent. Those of a new rule begin `query_offset` before it, and the
-    /// checkpoint may not have accounted for them.
-    pub fn sent_through(self, since: i64, query_offset: i64) -> i64 {
-        if since + query_offset >= self.through { self.through.min(since - query_offset) } else { self.through }
+    /// Returns one of the two, which is at time 0 until it is first stored.
+    pub fn stored(catalogue: &Catalogue, name: &str) -> Result<Self, UndecodableObject> {
+        Ok(catalogue.get(name)?.map_or(Self { through: 0 }, |stored| stored.value))
+    }
+
+    /// Returns the time after which a rule goes on. Its samples begin `query_offset` before it, and the checkpoint may not have accounted
+    /// for a new one.
+    pub fn resume(self, origin: &RuleOrigin, query_offset: i64) -> i64 {
+        let first = origin.lineage().first - query_offset;
+        if origin.since + query_offset >= self.through { first } else { self.through }
     }
 }
 
@@ -207,34 +207,10 @@ impl StoredGroup {
                     silence,
                     samples_id: None,
                     first_offset: None,
-                    continues_from: None,
+                    inherited: None,
                 }
             })
         });
         Self { origins: origins.collect(), group }
-    }
-
-    /// Links the new metric rules to their predecessors: those of `old` that are gone, and those in `others`, which has the start of each
-    /// [`query_hash`]. An edit or a move then skips no evaluation that was waiting, and stores no sample twice.
-    pub fn take_over(&mut self, old: Option<&Self>, others: &BTreeMap<u64, i64>) {
-        let OwnedGroup { tenant, selector, spec, .. } = &self.group;
-        let old = old.filter(|old| old.group.selector == *selector);
-        let earlier = old.into_iter().flat_map(|old| old.group.spec.rules.iter().zip(&old.origins));
-        let (mut removed, kept): (Vec<_>, Vec<_>) =
-            earlier.partition(|(_, it)| it.is_metric_rule_missing_in(&self.origins));
-        let replaced_since = removed.iter().map(|(_, origin)| origin.lineage_since()).min();
-        let old_offset = old.map(|old| old.group.spec.query_offset).filter(|offset| *offset != spec.query_offset);
-        for (rule, origin) in spec.rules.iter().zip(&mut self.origins).filter(|(_, origin)| origin.offsets.is_none()) {
-            if kept.iter().all(|(_, it)| it.id != origin.id) {
-                let moved_since = others.get(&query_hash(tenant, selector, rule)).copied();
-                origin.continues_from = replaced_since.into_iter().chain(moved_since).min();
-                let same =
-                    removed.iter().position(|(it, _)| rule.is_recording && it.is_recording && it.name == rule.name);
-                let Some((_, replaced)) = same.map(|at| removed.remove(at)) else { continue };
-                (origin.samples_id, origin.first_offset) =
-                    (Some(replaced.samples_id().to_owned()), replaced.first_offset);
-            }
-            origin.first_offset = origin.first_offset.or(old_offset.filter(|_| rule.is_recording).map(nanos));
-        }
     }
 }

@@ -14,6 +14,7 @@ use crate::alerts::with_overflow;
 use crate::alerts::{Alert, Change, EvaluationError, advance, value_text};
 use crate::body::BodyTemplate;
 use crate::file::{parse_file, parse_group};
+use crate::lineage::{Predecessor, Predecessors, RemovedRules};
 use crate::matches::{MatchBatch, OVERFLOW_LABEL};
 use crate::message::{AlertStatus, Message, ReceiverKind};
 use crate::payload::{Form, Payload, SampleLines};
@@ -22,7 +23,7 @@ use crate::rule::{External, Rule, Sample};
 use crate::schedule::Schedule;
 use crate::silence::Silence;
 use crate::state::{Destination, Evaluated, RuleState};
-use crate::stored::{OwnedGroup, StoredGroup, query_hash};
+use crate::stored::{OwnedGroup, StoredGroup};
 
 const MINUTE: i64 = 60_000_000_000;
 const COUNT: &str = r#"sum by (app) (count_over_time({env="prod"} |= "error" [5m])) > 0"#;
@@ -483,26 +484,50 @@ fn a_delete_erases_only_the_alerts_and_notifications_that_its_filters_match() {
 #[test]
 fn the_first_samples_of_a_new_rule_with_an_offset_do_not_count_as_sent() {
     let checkpoint = crate::stored::Checkpoint { through: 1_000 };
-    for (since, offset, sent) in [(1_010, 60, 950), (1_010, 0, 1_000), (100, 60, 1_000)] {
-        assert_eq!(checkpoint.sent_through(since, offset), sent);
+    for (since, offset, sent) in [(1_010, 60, 950), (1_010, 0, 1_010), (100, 60, 1_000)] {
+        assert_eq!(checkpoint.resume(&group_with(None, since, &[("A", "vector(1)")]).origins[0], offset), sent);
     }
+}
+
+/// Returns a group of rules with these names and queries. A match rule begins at the offset `now`.
+fn group_with(old: Option<&StoredGroup>, now: i64, rules: &[(&str, &str)]) -> StoredGroup {
+    let offsets = rules.iter().map(|(_, query)| query.starts_with('{').then(|| vec![now.cast_unsigned()])).collect();
+    let rules = Vec::from_iter(rules.iter().map(|(name, query)| format!("{{alert: {name}, expr: '{query}'}}")));
+    StoredGroup::new(owned(&format!("{{name: g, rules: [{}]}}", rules.join(", "))), old, now, offsets)
+}
+
+fn left_by(group: &StoredGroup, through: i64, now: i64) -> Vec<Predecessor> {
+    Rule::all_of(group).unwrap().iter().map(|rule| Predecessor::of(rule, None, through, now)).collect()
 }
 
 #[test]
 fn a_rule_continues_those_that_it_replaces_or_whose_query_and_selector_it_has() {
-    let store = |old: Option<&StoredGroup>, now, names: &[&str]| {
-        let rules =
-            Vec::from_iter(names.iter().map(|name| format!("{{alert: A{name}, expr: vector({name})}}"))).join(", ");
-        StoredGroup::new(owned(&format!("{{name: g, rules: [{rules}]}}")), old, now, vec![None; names.len()])
+    let (now, old) = (90 * MINUTE, group_with(None, MINUTE, &[("A", "vector(1)")]));
+    let mut narrower = group_with(None, 0, &[("D", "vector(4)")]);
+    narrower.group.selector = millpond_query::parser::parse_selector(r#"{team="b"}"#).unwrap();
+    let (waiting, punctual) = (group_with(None, 5, &[("C", "vector(3)")]), group_with(None, 6, &[("E", "vector(5)")]));
+    let others = [left_by(&waiting, 80 * MINUTE, now), left_by(&narrower, 0, now), left_by(&punctual, now, now)];
+    let lineages = |rules: &[(&str, &str)], removed| {
+        let mut new = group_with(Some(&old), now, rules);
+        new.take_over(Some(&old), &Predecessors { removed, others: others.concat(), earlier: Vec::new() });
+        Vec::from_iter(new.origins.iter().map(|origin| (origin.lineage().since, origin.lineage().first)))
     };
-    let (old, elsewhere) = (store(None, 10, &["1"]), store(None, 5, &["3", "4"]).group.spec.rules);
-    let selector = millpond_query::parser::parse_selector(r#"{team="b"}"#).unwrap();
-    let others =
-        [(query_hash("acme", &[], &elsewhere[0]), 5), (query_hash("acme", &selector, &elsewhere[1]), 5)].into();
-    for (names, expected) in [(&["2"][..], &[10][..]), (&["1", "2", "3", "4"], &[10, 90, 5, 90])] {
-        let mut new = store(Some(&old), 90, names);
-        new.take_over(Some(&old), &others);
-        assert_eq!(Vec::from_iter(new.origins.iter().map(|origin| origin.lineage_since())), expected);
+    assert_eq!(lineages(&[("B", "vector(2)")], left_by(&old, 70 * MINUTE, now)), [(MINUTE, 70 * MINUTE)]);
+    let added = [("A", "vector(1)"), ("B", "vector(2)"), ("X", "vector(3)"), ("D", "vector(4)"), ("E", "vector(5)")];
+    assert_eq!(lineages(&added, Vec::new()), [(MINUTE, MINUTE), (now, now), (5, 80 * MINUTE), (now, now), (6, now)]);
+}
+
+#[test]
+fn a_match_rule_continues_a_removed_one_with_its_query_for_a_while_and_prefers_its_own_name() {
+    let rule = |name, now| group_with(None, now, &[(name, r#"{a="b"}"#)]);
+    let removed = RemovedRules::default().with(&left_by(&rule("A", 1), 0, 10), 10);
+    let removed = removed.with(&left_by(&rule("B", 2), 0, 10), 10).with(&left_by(&rule("B", 3), 0, 10), 10);
+    let late = 10 + millpond_base::time::nanos(limits::RULE_MOVE_WITHIN);
+    for (name, now, offset) in [("A", 20, 1), ("B", 20, 3), ("C", 20, 4), ("D", 20, 1), ("D", late, late)] {
+        let (others, earlier) = (left_by(&rule("C", 4), 0, now), removed.clone().recent(now).collect());
+        let mut new = rule(name, now);
+        new.take_over(None, &Predecessors { removed: Vec::new(), others, earlier });
+        assert_eq!(new.origins[0].offsets, Some(vec![offset.cast_unsigned()]), "{name}");
     }
 }
 
@@ -512,7 +537,7 @@ fn a_sample_time_keeps_its_key_whatever_becomes_of_the_offset() {
         let rules = format!("[{{record: m, expr: vector(1), labels: {{v: '{label}'}}}}]");
         let group = owned(&format!("{{name: g, query_offset: {offset}, rules: {rules}}}"));
         let mut new = StoredGroup::new(group, old, now, vec![None]);
-        new.take_over(old, &[].into());
+        new.take_over(old, &Predecessors::default());
         new
     };
     let first = store(None, 1, "1m", 1);
@@ -528,7 +553,7 @@ fn a_relabelled_recording_rule_stores_its_samples_under_the_first_id() {
     let store = |old: Option<&StoredGroup>, now| {
         let group = owned(&format!("{{name: g, rules: [{{record: m, expr: vector(1), labels: {{v: '{now}'}}}}]}}"));
         let mut new = StoredGroup::new(group, old, now, vec![None]);
-        new.take_over(old, &[].into());
+        new.take_over(old, &Predecessors::default());
         new
     };
     let first = store(None, 1);

@@ -63,6 +63,31 @@ async fn after_an_outage_rules_wait_for_a_sender_that_has_buffered_and_then_noti
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rule_that_is_deleted_and_added_again_during_the_wait_pages_although_the_evaluator_restarts() {
+    let receivers = Receivers::start().await;
+    let mut world = single_node(&receivers.table("hook", "webhook")).await;
+    let rule = |name: &str| json!({"alert": name, "expr": format!("count_over_time({{service_name=`{name}`}}[2s])")});
+    let (names, spike) = (["before", "after"], now() + 4 * SECOND);
+    world.put_group(1, &group("old", &names.map(rule))).await;
+    world.cluster.node(1).kill().unwrap();
+    wait_for_time(spike + 4 * SECOND).await;
+    world.start_node(1).await;
+    push(&world, names.map(|name| (name.to_owned(), spike)).into_iter()).await;
+    world.run(&["rules", "delete", "tests", "--node", &world.url(1)]).await;
+    // This one needs no senders, so it takes the checkpoint past the outage.
+    world.put_group(1, &group("constant", &[json!({"alert": "constant", "expr": "vector(1)"})])).await;
+    receivers.wait_for_text("hook", "constant").await;
+    world.put_group(1, &group("before", &[rule("before")])).await;
+    world.cluster.node(1).kill().unwrap();
+    let settings = format!("[alerts]\nsender_wait = '0s'\n{}", receivers.table("hook", "webhook"));
+    world.cluster.set_cluster_settings(&settings).unwrap();
+    world.start_node(1).await;
+    receivers.wait_for_text("hook", "before").await;
+    world.put_group(1, &group("after", &[rule("after")])).await;
+    receivers.wait_for_text("hook", "after").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_after_an_edit_does_not_evaluate_the_past_with_the_new_rule_even_while_others_wait() {
     let rule = |name: &str, most: u8| json!({"alert": name, "expr": format!("count_over_time({{service_name=`{name}`}}[2s]) > {most}")});
     let run = async |others_wait: bool| {

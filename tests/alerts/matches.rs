@@ -122,7 +122,7 @@ async fn a_line_that_is_deleted_while_its_notification_waits_is_not_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_renamed_rule_notifies_the_matches_that_it_had_collected() {
+async fn a_rule_that_is_renamed_or_deleted_and_added_again_notifies_the_matches_that_it_had_collected() {
     let receivers = Receivers::start().await;
     let world = single_node(&receivers.table("hook", "webhook")).await;
     let hourly = |name: &str| json!({"name": "g", "interval": "1h", "rules": [{"alert": name, "search": "panic"}]});
@@ -135,4 +135,9 @@ async fn a_renamed_rule_notifies_the_matches_that_it_had_collected() {
     world.put_group(1, &hourly("New")).await;
     receivers.wait_for("hook", |all| !notified(all, "New").is_empty()).await;
     assert_eq!(notified(&receivers.requests("hook"), "New"), ["db: panic 2"]);
+    push(&world, &[("db", 0, "panic 3")]).await;
+    world.run(&["rules", "delete", "tests", "--node", &world.url(1)]).await;
+    world.put_group(1, &hourly("New")).await;
+    receivers.wait_for("hook", |all| notified(all, "New").len() == 2).await;
+    assert_eq!(notified(&receivers.requests("hook"), "New"), ["db: panic 2", "db: panic 3"]);
 }

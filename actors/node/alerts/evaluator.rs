@@ -18,7 +18,6 @@ use millpond_core::{limits, mutant};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use super::lineage::Predecessors;
 use super::match_rules::{self, ShardEnds};
 use super::remote_write::SampleSenders;
 use super::status::{RuleStatuses, StateCounts};
@@ -66,15 +65,16 @@ async fn follow_leadership(alerts: AlertsHandle, myself: SelfRef<NoMessage>) {
 async fn lead(alerts: &AlertsHandle, myself: &SelfRef<NoMessage>) -> RuleFailure {
     alerts.context.state.freshness().catch_up().await;
     let (mut cluster, mut config) = (alerts.context.state.cluster().subscribe(), alerts.context.config.subscribe());
-    let checkpoint = cluster.borrow().catalogue().get::<Checkpoint>(Checkpoint::NAME);
+    let checkpoint = Checkpoint::stored(cluster.borrow().catalogue(), Checkpoint::NAME);
     let checkpoint = match checkpoint {
-        Ok(checkpoint) => checkpoint.map_or(0, |stored| stored.value.through),
+        Ok(checkpoint) => checkpoint,
         Err(error) => return error.into(),
     };
     let heartbeat = cluster.borrow().catalogue().get::<Heartbeat>(Checkpoint::NAME).ok().flatten();
     let heartbeat = heartbeat.map(|stored| stored.value).filter(|it| !alerts.is_from_wrong_clock(it.at));
     let term = Arc::new(Term::new(alerts.clone(), checkpoint, heartbeat.unwrap_or_default()));
     let _heartbeats = myself.spawn_task(outages::store_heartbeats(Arc::clone(&term)));
+    let _forgetting = myself.spawn_task(forget_removed_rules(Arc::clone(&term)));
     tracing::info!(name: "evaluator_started", "this node evaluates the rules");
     if mutant!(PendingAlertForgotten) {
         forget_pending(&term).await;
@@ -87,7 +87,10 @@ async fn lead(alerts: &AlertsHandle, myself: &SelfRef<NoMessage>) -> RuleFailure
         }
         tokio::select! {
             biased;
-            _ = config.changed() => tasks.state_versions.clear(),
+            _ = config.changed() => {
+                tasks.state_versions.clear();
+                tasks.listed_version = None;
+            }
             _ = cluster.changed() => {}
         }
     }
@@ -118,12 +121,11 @@ struct Tasks {
     table: Arc<RuleTable>,
     groups: BTreeMap<String, Vec<AbortOnDrop>>,
     samples: Arc<SampleSenders>,
-    predecessors: Predecessors,
     ends: watch::Sender<ShardEnds>,
     /// Runs while there is a match rule.
     poller: Option<AbortOnDrop>,
-    /// The version of all states when they were last listed.
-    listed_version: RaftIndex,
+    /// The version of all states when they were last listed with this configuration.
+    listed_version: Option<RaftIndex>,
     /// The version of each state when its tasks were last checked.
     state_versions: BTreeMap<String, RaftIndex>,
     states: BTreeMap<String, StateTasks>,
@@ -150,10 +152,9 @@ impl Tasks {
             table,
             groups,
             samples,
-            predecessors: Predecessors::default(),
             ends,
             poller: None,
-            listed_version: RaftIndex(0),
+            listed_version: None,
             state_versions,
             states,
             rules_changed,
@@ -168,11 +169,11 @@ impl Tasks {
         if are_rules_changed {
             self.reconcile_groups(table, is_edit);
         }
-        let listed_version = std::mem::replace(&mut self.listed_version, catalogue.version::<RuleState>());
-        if !are_rules_changed && listed_version == self.listed_version && !self.state_versions.is_empty() {
+        let listed_version = self.listed_version.replace(catalogue.version::<RuleState>());
+        if !are_rules_changed && listed_version == self.listed_version {
             return Ok(());
         }
-        let (mut listed, is_fresh, mut retired) = (0, self.state_versions.is_empty(), Vec::new());
+        let (mut listed, is_fresh, mut retired) = (0, listed_version.is_none(), Vec::new());
         for (id, version, _) in catalogue.list::<RuleState>("") {
             listed += 1;
             if self.state_versions.get(id) != Some(&version) {
@@ -215,14 +216,12 @@ impl Tasks {
         for (name, group) in old.groups.iter().filter(|(name, group)| differs(group, table.groups.get(*name))) {
             self.groups.remove(name);
             for rule in group.rules.iter() {
-                self.state_versions.remove(&rule.identity.id);
-                metric_rules::stop(&self.term, rule);
+                let id = &rule.identity.id;
+                self.state_versions.remove(id);
+                metric_rules::stop(&self.term, rule, !table.rules.contains_key(id) && !table.suspended.contains(id));
             }
         }
         self.state_versions.retain(|id, _| !old.suspended.contains(id));
-        if is_edit {
-            self.predecessors.hand_over(&self.term, &old, &table);
-        }
         for (name, group) in table.groups.iter().filter(|(name, group)| differs(group, old.groups.get(*name))) {
             let (matching, metric): (Vec<_>, Vec<_>) =
                 group.rules.iter().cloned().partition(|rule| rule.is_match_rule());
@@ -315,5 +314,13 @@ async fn store_checkpoints(term: Arc<Term>, samples: Arc<SampleSenders>, rules_c
             // After a failure, the next evaluator only repeats more.
             drop(term.commit::<Checkpoint>(name, version, command).await);
         }
+    }
+}
+
+async fn forget_removed_rules(term: Arc<Term>) {
+    loop {
+        sleep(limits::RULE_MOVE_WITHIN).await;
+        // What remains after a failure has no effect, and goes in the next round.
+        drop(term.alerts.forget_removed(&term.catalogue()).await);
     }
 }

@@ -1,17 +1,17 @@
 //! Lists, stores and deletes rule groups, on whichever node receives the request.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use millpond_core::access::{StreamScope, tenant_share};
-use millpond_core::cluster::{ClusterCommand, ClusterState, Versioned};
+use millpond_core::cluster::{Catalogue, ClusterCommand, ClusterState, Versioned};
 use millpond_core::id::ClusterVersion;
 use millpond_core::limits;
 use millpond_core::matcher::Matcher;
+use millpond_core::rules::lineage::Predecessor;
 use millpond_core::rules::rule::{Rule, RuleQuery};
-use millpond_core::rules::state::RuleState;
-use millpond_core::rules::stored::{self, OwnedGroup, RuleOrigin, StoredGroup};
+use millpond_core::rules::stored::{self, OwnedGroup, StoredGroup};
 
 use super::table::{CompiledGroup, RuleTable};
 use super::{AlertsHandle, RuleFailure};
@@ -160,12 +160,14 @@ impl AlertsHandle {
                 .map_or(&group.selector, |old| &old.value.group.selector)
                 .clone();
             is_narrower.store(!StreamScope(&selector).includes(&group.selector), Ordering::Relaxed);
-            let new = self.prepare(&OwnedGroup { selector, ..group.clone() }, old.as_ref(), &is_match, &table).await?;
+            let (owned, known) = (OwnedGroup { selector, ..group.clone() }, (cluster.catalogue(), &*table));
+            let (new, removed) = self.prepare(&owned, old.as_ref(), &is_match, known).await?;
             let command = old.map_or_else(|| ClusterCommand::create_object(&key, &new), |old| old.replace(&new));
             if mode == PutMode::Restore {
                 return Ok(Some(command));
             }
             self.within_memory(&group.tenant, Some(key.clone()), move || Rule::all_of(&new).map(drop)).await?;
+            self.note_removed(&group, &removed).await?;
             Ok(Some(cluster.within_quota([group.tenant.clone()], command)))
         };
         update_catalogue(&self.context, self.current_rules().await?.0, decide).await?;
@@ -177,13 +179,14 @@ impl AlertsHandle {
         Ok(warnings)
     }
 
+    /// Returns the group to store, and the rules that it removes.
     async fn prepare(
         &self,
         group: &OwnedGroup,
         old: Option<&Versioned<StoredGroup>>,
         is_match: &[bool],
-        table: &RuleTable,
-    ) -> Result<StoredGroup, GroupError> {
+        known: (&Catalogue, &RuleTable),
+    ) -> Result<(StoredGroup, Vec<Predecessor>), GroupError> {
         let (old, now) = (old.map(|old| &old.value), self.now());
         let build = |ends: Vec<u64>| {
             StoredGroup::new(group.clone(), old, now, is_match.iter().map(|is| is.then(|| ends.clone())).collect())
@@ -197,54 +200,15 @@ impl AlertsHandle {
                     GroupError::Unavailable(format!("a new match rule needs every shard: {error}"))
                 })?);
         }
-        self.continue_match_rules(&mut new, old, table)?;
-        let mut others = BTreeMap::new();
-        for rule in table.rules.values().filter(|rule| rule.identity.tenant == group.tenant && !rule.is_match_rule()) {
-            let since = others.entry(rule.query_hash()).or_insert(i64::MAX);
-            *since = rule.origin.lineage_since().min(*since);
-        }
-        new.take_over(old, &others);
+        let predecessors = self.predecessors(known, group, Some(&new)).await?;
+        new.take_over(old, &predecessors);
         // A backup holds the group as YAML, which a restore must be able to read.
         if !stored::fits(&new) || group.spec.to_yaml().len() > limits::RULE_GROUP_BYTES_MAX {
             return Err(GroupError::Invalid(
                 "the group is too large to store; split it into several groups".to_owned(),
             ));
         }
-        Ok(new)
-    }
-
-    /// Lets each new match rule begin where the one that it may stand for has last notified, whose collected matches would otherwise be
-    /// lost. That has the same query, and is either gone from this group or has the same name in another.
-    fn continue_match_rules(
-        &self,
-        new: &mut StoredGroup,
-        old: Option<&StoredGroup>,
-        table: &RuleTable,
-    ) -> Result<(), RuleFailure> {
-        let OwnedGroup { tenant, selector, spec, .. } = &new.group;
-        let ids = |origins: &[RuleOrigin]| BTreeSet::from_iter(origins.iter().map(|origin| origin.id.clone()));
-        let (before, after) = (old.map(|old| ids(&old.origins)).unwrap_or_default(), ids(&new.origins));
-        let (mut others, cluster) = (BTreeMap::<_, Vec<_>>::new(), self.context.state.cluster().current());
-        for rule in table.rules.values().filter(|rule| rule.identity.tenant == *tenant && rule.is_match_rule()) {
-            others
-                .entry(rule.query_hash())
-                .or_default()
-                .extend(Some(rule).filter(|it| !after.contains(&it.identity.id)));
-        }
-        for (rule, origin) in spec.rules.iter().zip(&mut new.origins) {
-            let is_new = origin.offsets.is_some() && !before.contains(&origin.id);
-            let Some(others) = others.get_mut(&stored::query_hash(tenant, selector, rule)).filter(|_| is_new) else {
-                continue;
-            };
-            let renamed = others.iter().position(|other| before.contains(&other.identity.id));
-            let Some(at) = renamed.or_else(|| others.iter().position(|other| other.spec.name == rule.name)) else {
-                continue;
-            };
-            let other = others.remove(at);
-            let state = cluster.catalogue().get::<RuleState>(&other.identity.id)?;
-            origin.offsets = state.and_then(|state| state.value.offsets).or_else(|| other.origin.offsets.clone());
-        }
-        Ok(())
+        Ok((new, predecessors.removed))
     }
 
     fn check_receivers(
@@ -270,15 +234,16 @@ impl AlertsHandle {
 
     /// Deletes a group. Its firing alerts resolve.
     pub async fn delete_group(&self, group: &OwnedGroup, selector: &[Matcher]) -> Result<(), GroupError> {
-        let decide = async |cluster: Arc<ClusterState>| match cluster
-            .catalogue()
-            .get::<StoredGroup>(&group.key())
-            .map_err(RuleFailure::from)?
-        {
-            Some(stored) if !StreamScope(selector).includes(&stored.value.group.selector) => {
-                Err(GroupError::OtherAuthor)
+        let decide = async |cluster: Arc<ClusterState>| {
+            let stored = cluster.catalogue().get::<StoredGroup>(&group.key()).map_err(RuleFailure::from)?;
+            let Some(stored) = stored else { return Ok(None) };
+            if !StreamScope(selector).includes(&stored.value.group.selector) {
+                return Err(GroupError::OtherAuthor);
             }
-            stored => Ok(stored.as_ref().map(Versioned::remove)),
+            let table = self.table(cluster.catalogue()).await?;
+            let predecessors = self.predecessors((cluster.catalogue(), &table), group, None).await?;
+            self.note_removed(group, &predecessors.removed).await?;
+            Ok(Some(stored.remove()))
         };
         let cluster = self.context.state.cluster().current();
         update_catalogue(&self.context, cluster, decide).await.map(drop)

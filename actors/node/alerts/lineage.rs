@@ -1,98 +1,89 @@
-//! Lets a new metric rule go on where its predecessors have stopped: the rules that it replaces in its group, and those with its query
-//! anywhere in the tenant. Otherwise an edit or a move would skip the evaluations that wait for senders.
-//!
-//! An evaluator that did not see the change begins at the checkpoint, like for any rule that has existed as long as the predecessors.
+//! Finds the predecessors of a group's new rules, and keeps what its removed rules leave to a successor.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use millpond_core::limits;
+use millpond_core::cluster::{Catalogue, ClusterState};
+use millpond_core::rules::lineage::{Predecessor, Predecessors, RemovedRules};
 use millpond_core::rules::rule::Rule;
-use millpond_core::time::nanos;
-use tokio::time::Instant;
+use millpond_core::rules::state::RuleState;
+use millpond_core::rules::stored::{Checkpoint, OwnedGroup, StoredGroup, query_hash, tenant_prefix};
 
-use super::metric_rules::progress;
-use super::table::{CompiledGroup, RuleTable};
-use super::term::Term;
+use super::AlertsHandle;
+use super::table::RuleTable;
+use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
 
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Lineage {
-    /// When the oldest predecessor began. The rule waits for the senders of any later outage.
-    pub(super) since: i64,
-    /// The rule is not evaluated for earlier times.
-    pub(super) first: i64,
-}
+impl AlertsHandle {
+    /// Returns the rules that matter when `group` is replaced with `new`, or deleted.
+    pub(super) async fn predecessors(
+        &self,
+        (catalogue, table): (&Catalogue, &RuleTable),
+        group: &OwnedGroup,
+        new: Option<&StoredGroup>,
+    ) -> Result<Predecessors, CatalogueError> {
+        let (tenant, now) = (&group.tenant, self.now());
+        let rules = new.into_iter().flat_map(|new| new.group.spec.rules.iter().zip(&new.origins));
+        let added = rules.filter(|(_, origin)| !table.rules.contains_key(&origin.id));
+        let queries = BTreeSet::from_iter(added.map(|(rule, _)| query_hash(tenant, &group.selector, rule)));
+        let old = table.groups.get(&group.key()).into_iter().flat_map(|old| old.rules.iter());
+        let removed = Vec::from_iter(old.filter(|rule| new.is_none_or(|new| !new.has_rule(&rule.identity.id))));
+        let is_other = |rule: &&Arc<Rule>| {
+            queries.contains(&rule.query_hash) && removed.iter().all(|removed| !Arc::ptr_eq(removed, rule))
+        };
+        let others = Vec::from_iter(table.rules.values().filter(is_other));
 
-impl Lineage {
-    pub(super) fn of(term: &Term, rule: &Rule) -> Self {
-        let since = rule.origin.lineage_since();
-        term.alerts.statuses.with(&rule.identity.id, |status| status.lineage).unwrap_or(Self { since, first: since })
+        // An evaluator that does not answer is being replaced by one that begins at the checkpoint.
+        let statuses = if removed.iter().chain(&others).all(|rule| rule.is_match_rule()) {
+            Default::default()
+        } else {
+            self.fetch_statuses(Some(&[tenant.clone()].into())).await.unwrap_or_default()
+        };
+        let checkpoint = Checkpoint::stored(catalogue, Checkpoint::NAME)?;
+        let describe = |rule: &&Arc<Rule>| {
+            let (id, resumed) = (&rule.identity.id, checkpoint.resume(&rule.origin, 0));
+            let through = statuses.get(id).and_then(|status| status.progress).map_or(resumed, |(through, _)| through);
+            let state = catalogue.get::<RuleState>(id)?.map(|stored| stored.value);
+            Ok::<_, CatalogueError>(Predecessor::of(rule, state.as_ref(), through, now))
+        };
+        let mut earlier = Vec::new();
+        for (name, ..) in catalogue.list::<RemovedRules>(&tenant_prefix(tenant)).filter(|_| !queries.is_empty()) {
+            earlier.extend(catalogue.get::<RemovedRules>(name)?.into_iter().flat_map(|it| it.value.recent(now)));
+        }
+        Ok(Predecessors {
+            removed: removed.iter().map(describe).collect::<Result<_, _>>()?,
+            others: others.iter().map(describe).collect::<Result<_, _>>()?,
+            earlier,
+        })
     }
 
-    /// Returns what a successor inherits. It makes only the evaluations that are overdue.
-    fn after(term: &Term, rule: &Rule) -> Self {
-        let (through, next) = progress(term, rule);
-        Self { first: if next <= term.alerts.now() { through } else { i64::MAX }, ..Self::of(term, rule) }
+    /// This comes before the change of the group. If that then fails, the rules are preferred to their record.
+    pub(super) async fn note_removed(&self, group: &OwnedGroup, removed: &[Predecessor]) -> Result<(), CatalogueError> {
+        if removed.is_empty() {
+            return Ok(());
+        }
+        let decide = async |cluster: Arc<ClusterState>| {
+            let (catalogue, name) = (cluster.catalogue(), group.key());
+            let earlier = catalogue.get::<RemovedRules>(&name)?.map(|stored| stored.value).unwrap_or_default();
+            Ok(Some(catalogue.put(&name, &earlier.with(removed, self.now()))))
+        };
+        match update_catalogue(&self.context, self.context.state.cluster().current(), decide).await {
+            // Rules can always be removed.
+            Err(CatalogueError::Refused(why)) => {
+                tracing::warn!(name: "removed_rules_forgotten", tenant = group.tenant, why, "rules that are added again will begin anew");
+                Ok(())
+            }
+            outcome => outcome.map(drop),
+        }
     }
 
-    fn join(self, other: Self) -> Self {
-        Self { since: self.since.min(other.since), first: self.first.min(other.first) }
-    }
-}
-
-/// The recently deleted rules by their query, because a client may delete a group before it stores it under another name.
-#[derive(Default)]
-pub(super) struct Predecessors(BTreeMap<u64, (Instant, Lineage)>);
-
-impl Predecessors {
-    /// Gives the new rules of `table` their lineage, and ends the progress of those that it lacks.
-    pub(super) fn hand_over(&mut self, term: &Term, old: &RuleTable, table: &RuleTable) {
-        self.0.retain(|_, (deleted, _)| deleted.elapsed() < limits::RULE_MOVE_WITHIN);
-        let mut by_query = None;
-        for (name, group) in &table.groups {
-            let added = missing_in(group, old);
-            let removed = old.groups.get(name).filter(|_| !added.is_empty()).map(|group| missing_in(group, table));
-            let replaced = removed.into_iter().flatten().map(|rule| Lineage::after(term, rule)).reduce(Lineage::join);
-            for rule in added {
-                let moved = by_query.get_or_insert_with(|| self.by_query(term, old)).get(&rule.query_hash()).copied();
-                let own = Lineage { since: rule.origin.since, first: rule.origin.since };
-                let earlier = replaced.filter(|_| rule.origin.continues_from.is_some()).into_iter().chain(moved);
-                let lineage = earlier.fold(own, Lineage::join);
-                term.alerts.statuses.with(&rule.identity.id, |status| status.lineage = Some(lineage));
+    /// Removes the records that no successor can use any more.
+    pub(super) async fn forget_removed(&self, catalogue: &Catalogue) -> Result<(), CatalogueError> {
+        for stored in catalogue.all::<RemovedRules>()? {
+            let remove = stored.remove();
+            if stored.value.recent(self.now()).next().is_none() {
+                change_catalogue(&self.context, remove).await?;
             }
         }
-        for rule in old.groups.values().flat_map(|group| missing_in(group, table)) {
-            if self.0.len() < limits::RULES_MAX {
-                self.0.insert(rule.query_hash(), (Instant::now(), Lineage::after(term, rule)));
-            }
-            // Its status stays until all is delivered, but must not hold back the checkpoint.
-            term.alerts.statuses.with(&rule.identity.id, |status| status.progress = None);
-        }
-        // A successor that has taken over what was overdue knows better from now on.
-        let recent = term.alerts.now() - nanos(limits::RULE_MOVE_WITHIN);
-        for rule in table.rules.values().filter(|rule| rule.origin.since > recent) {
-            if let Some(lineage) = term.alerts.statuses.with(&rule.identity.id, |status| status.lineage)
-                && let Entry::Occupied(deleted) = self.0.entry(rule.query_hash())
-                && lineage.first <= deleted.get().1.first
-            {
-                deleted.remove();
-            }
-        }
+        Ok(())
     }
-
-    fn by_query(&self, term: &Term, table: &RuleTable) -> BTreeMap<u64, Lineage> {
-        let mut all = BTreeMap::from_iter(self.0.iter().map(|(query, (_, lineage))| (*query, *lineage)));
-        for rule in table.rules.values().filter(|rule| !rule.is_match_rule()) {
-            let lineage = Lineage::after(term, rule);
-            all.entry(rule.query_hash()).and_modify(|other| *other = other.join(lineage)).or_insert(lineage);
-        }
-        all
-    }
-}
-
-/// Returns the metric rules of a group that `table` does not have.
-fn missing_in<'a>(group: &'a CompiledGroup, table: &RuleTable) -> Vec<&'a Arc<Rule>> {
-    let is_kept = |id: &String| table.rules.contains_key(id) || table.suspended.contains(id);
-    group.rules.iter().filter(|rule| !rule.is_match_rule() && !is_kept(&rule.identity.id)).collect()
 }

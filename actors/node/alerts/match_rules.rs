@@ -60,7 +60,8 @@ async fn follow(
         // The evaluator owns the sender, and stops this task before it drops that.
         drop(ends.changed().await);
         let (began, targets) = (Instant::now(), ends.borrow_and_update().clone());
-        let mut failure = read(term, rule, &targets, &mut batch, state.evaluated_at.max(rule.origin.since)).await;
+        let mut failure =
+            read(term, rule, &targets, &mut batch, state.evaluated_at.max(rule.origin.lineage().first)).await;
         let now = term.alerts.now();
         let is_due = !batch.is_empty() && !(0..rule.schedule.interval).contains(&(now - state.notified_at));
         let is_checkpoint = batch.offsets != stored

@@ -15,7 +15,6 @@ use millpond_core::rules::state::{Evaluated, RuleState};
 use millpond_core::time::nanos;
 use tokio::time::{Instant, sleep};
 
-use super::lineage::Lineage;
 use super::term::Term;
 use super::{RetryPause, RuleFailure};
 use crate::query::ExcessSeries;
@@ -28,7 +27,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 const TRANSITIONS_PER_COMMIT: usize = 1_000;
 
 pub(super) fn progress(term: &Term, rule: &Rule) -> (i64, i64) {
-    let first = term.checkpoint.max(Lineage::of(term, rule).first);
+    let first = term.checkpoint.resume(&rule.origin, 0);
     term.alerts
         .statuses
         .with(&rule.identity.id, |status| status.progress)
@@ -46,10 +45,13 @@ pub(super) fn start(term: &Term, rule: &Rule) {
     set_progress(term, rule, progress(term, rule).0);
 }
 
-/// Records that a rule which is being replaced has missed nothing, so that a shorter interval does not make up for the past.
-pub(super) fn stop(term: &Term, rule: &Rule) {
+/// Records that a rule which is being edited has missed nothing, so that a shorter interval does not make up for the past.
+pub(super) fn stop(term: &Term, rule: &Rule, is_removed: bool) {
     let now = term.alerts.now();
-    if !rule.is_match_rule() && progress(term, rule).1 > now {
+    if is_removed {
+        // Its status stays until all is delivered, but must not hold back the checkpoint.
+        term.alerts.statuses.with(&rule.identity.id, |status| status.progress = None);
+    } else if !rule.is_match_rule() && progress(term, rule).1 > now {
         set_progress(term, rule, now);
     }
 }
@@ -62,12 +64,11 @@ pub(super) fn checkpoint(term: &Term) -> Option<i64> {
 
 /// Stores the progress of edited rules while others hold the checkpoint back. A new evaluator would repeat the past with the new rules.
 async fn store_progress(term: &Term, rules: &[Arc<Rule>]) {
-    let covered = checkpoint(term).map_or(i64::MAX, |time| time + nanos(WAIT_MAX));
+    let covered = checkpoint(term).map_or(i64::MAX, |time| time + nanos(limits::RULE_INTERVAL_MIN));
     for rule in rules {
         let at = progress(term, rule).0;
-        let Some(state) = term.state(&rule.identity).ok().filter(|state| at > covered.max(state.evaluated_at)) else {
-            continue;
-        };
+        let state = (at > covered).then(|| term.state(&rule.identity).ok()).flatten();
+        let Some(state) = state.filter(|state| at > state.evaluated_at) else { continue };
         drop(
             term.record(
                 &rule.identity,

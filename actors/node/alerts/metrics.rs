@@ -29,7 +29,7 @@ impl AlertMetrics {
         self.evaluations.get_or_create(&[("outcome", outcome.into())]).inc_by(count);
     }
 
-    /// Counts notifications that were `sent` or `silenced`, that `failed` and will be retried, or that were `dropped`.
+    /// Counts notifications that were `sent`, `silenced` or `repeated`, that `failed` and will be retried, or that were `dropped`.
     pub(super) fn notified(&self, receiver: &str, outcome: &'static str, count: u64) {
         self.notifications
             .get_or_create(&[("receiver", receiver.to_owned().into()), ("outcome", outcome.into())])

@@ -8,7 +8,7 @@
 //! | `groups`, `table` | change the rule groups, and keep them compiled |
 //! | `evaluator`, `term` | start and stop the tasks below, and hold what they share |
 //! | `metric_rules`, `match_rules` | evaluate rules |
-//! | `lineage` | let a new rule go on where the one that it stands for has stopped |
+//! | `lineage` | find the rules that a new one stands for |
 //! | `outages`, `health` | wait for senders after an outage, and report a rule that keeps failing |
 //! | `delivery`, `lines` | send notifications, with sample lines |
 //! | `remote_write` | send recorded samples |

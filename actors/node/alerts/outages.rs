@@ -16,7 +16,6 @@ use millpond_core::time::nanos;
 use tokio::time::{Instant, sleep};
 
 use super::AlertsHandle;
-use super::lineage::Lineage;
 use super::term::Term;
 use crate::runtime::supervision::lock_unpoisoned;
 
@@ -123,7 +122,7 @@ impl Term {
     fn outages(&self, now: i64) -> Vec<(Duration, Duration)> {
         self.alerts.observe_leaders();
         let inherited = self.heartbeat.outages.iter().map(|(start, end)| (age(now, *start), age(now, *end)));
-        let unknown = age(now, self.checkpoint.max(self.heartbeat.at));
+        let unknown = age(now, self.checkpoint.through.max(self.heartbeat.at));
         lock_unpoisoned(&self.alerts.outages.0).ages(Instant::now(), unknown).chain(inherited).collect()
     }
 
@@ -135,7 +134,7 @@ impl Term {
             return None;
         }
         let (now, max) = (self.alerts.now(), self.wait_max());
-        let existed = age(now, Lineage::of(self, rule).since);
+        let existed = age(now, rule.origin.lineage().since);
         let waits = self.outages(now).into_iter().filter_map(|it| wait(it, existed, max));
         let (began, rest) = waits.max()?;
         (age(now, at - rule.query_offset) < began).then(|| now + nanos(rest))

@@ -17,13 +17,12 @@ use millpond_core::query::plan::{LogQuery, Query};
 use millpond_core::rules::records::RecordedMetric;
 use millpond_core::rules::remote_write::body;
 use millpond_core::rules::rule::{Rule, RuleIdentity, Sample};
-use millpond_core::rules::sample_cursor::{Recorder, SampleCursor, Unsent};
+use millpond_core::rules::sample_cursor::{SampleCursor, Unsent};
 use millpond_core::rules::stored::Checkpoint;
 use millpond_core::time::nanos;
 use tokio::time::sleep;
 
 use super::gate::{ReceiverGate, SendError};
-use super::lineage::Lineage;
 use super::metric_rules::progress;
 use super::term::Term;
 use super::{RetryPause, RuleFailure, SUPERVISOR};
@@ -34,15 +33,15 @@ use crate::runtime::supervision::{AbortOnDrop, NoMessage, SelfRef, lock_unpoison
 const POLL: Duration = Duration::from_secs(1);
 
 /// The rules that record a metric, and the ids of the deleted ones whose samples may be unsent.
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Recorders {
-    rules: Vec<Recorder>,
+    rules: Vec<Arc<Rule>>,
     deleted: Vec<String>,
 }
 
-/// What one receiver has of one tenant's metrics.
+/// What one receiver has of one tenant's metrics, each with the ids of the rules that show its errors.
 #[derive(Default)]
-struct Queue(Mutex<BTreeMap<RecordedMetric, (Recorders, SampleCursor)>>);
+struct Queue(Mutex<BTreeMap<RecordedMetric, (Vec<String>, SampleCursor)>>);
 
 /// A queue, and the task that sends it.
 type Sender = (Arc<Queue>, AbortOnDrop);
@@ -50,12 +49,6 @@ type Sender = (Arc<Queue>, AbortOnDrop);
 /// By tenant and receiver.
 #[derive(Default)]
 pub(super) struct SampleSenders(Mutex<BTreeMap<(String, String), Sender>>);
-
-impl Recorders {
-    fn ids(&self) -> impl Iterator<Item = &String> {
-        self.rules.iter().map(|(rule, _)| &rule.identity.id).chain(&self.deleted)
-    }
-}
 
 impl SampleSenders {
     /// Starts and stops senders, for these rules and the `deleted` recording rules that still have a state.
@@ -71,13 +64,13 @@ impl SampleSenders {
             for receiver in config.cluster.alerts.sample_receivers_of(&identity.tenant) {
                 let metrics = wanted.entry((identity.tenant.clone(), receiver.name.to_string())).or_default();
                 let recorders = metrics.entry(RecordedMetric::of(identity)).or_default();
-                recorders.rules.extend(rule.map(|rule| (Arc::clone(rule), Lineage::of(term, rule).first)));
+                recorders.rules.extend(rule.cloned());
                 recorders.deleted.extend(rule.is_none().then(|| identity.id.clone()));
             }
         }
         let mut senders = lock_unpoisoned(&self.0);
         for ((_, receiver), (queue, _)) in senders.extract_if(.., |key, _| !wanted.contains_key(key)) {
-            lock_unpoisoned(&queue.0).values().for_each(|(recorders, _)| set_error(term, recorders, &receiver, None));
+            lock_unpoisoned(&queue.0).values().for_each(|(ids, _)| set_error(term, ids, &receiver, None));
         }
         for (key, metrics) in wanted {
             let start = |key: &(String, String)| {
@@ -108,22 +101,23 @@ impl SampleSenders {
 
 impl Queue {
     fn set_metrics(&self, term: &Term, metrics: BTreeMap<RecordedMetric, Recorders>) {
-        let checkpoint = term.catalogue().get::<Checkpoint>(Checkpoint::OF_REMOTE_WRITE).ok().flatten();
-        let checkpoint = checkpoint.map_or(Checkpoint { through: 0 }, |stored| stored.value);
+        let checkpoint = Checkpoint::stored(&term.catalogue(), Checkpoint::OF_REMOTE_WRITE);
+        let checkpoint = checkpoint.unwrap_or(Checkpoint { through: 0 });
         let (mut cursors, now) = (lock_unpoisoned(&self.0), term.alerts.now());
         let mut old = std::mem::take(&mut *cursors);
-        for (metric, recorders) in metrics {
-            let new = || SampleCursor::new(recorders.rules.clone(), !recorders.deleted.is_empty(), checkpoint, now);
+        for (metric, Recorders { rules, deleted }) in metrics {
+            let new = || SampleCursor::new(rules.clone(), !deleted.is_empty(), checkpoint, now);
             let mut cursor = old.remove(&metric).map_or_else(new, |(_, cursor)| cursor);
-            cursor.set_rules(recorders.rules.clone(), now);
-            cursors.insert(metric, (recorders, cursor));
+            let ids = rules.iter().map(|rule| rule.identity.id.clone()).chain(deleted).collect();
+            cursor.set_rules(rules, now);
+            cursors.insert(metric, (ids, cursor));
         }
     }
 
     /// Returns the metrics that have something to send, with their cursors.
     fn due(&self, term: &Term, receiver: &str) -> Vec<Job> {
         let (mut cursors, now) = (lock_unpoisoned(&self.0), term.alerts.now());
-        let jobs = cursors.iter_mut().filter_map(|(metric, (recorders, cursor))| {
+        let jobs = cursors.iter_mut().filter_map(|(metric, (ids, cursor))| {
             if term.alerts.is_from_wrong_clock(cursor.latest_time()) {
                 cursor.restart(now);
             }
@@ -131,7 +125,7 @@ impl Queue {
                 term.metrics().notified(receiver, "dropped", skipped);
             }
             let unsent = cursor.next(|rule| progress(term, rule).1, now)?;
-            Some(Job { metric: metric.clone(), recorders: recorders.clone(), cursor: cursor.clone(), unsent })
+            Some(Job { metric: metric.clone(), ids: ids.clone(), cursor: cursor.clone(), unsent })
         });
         jobs.collect()
     }
@@ -168,8 +162,8 @@ async fn run(term: Arc<Term>, (tenant, name): (String, String), queue: Arc<Queue
     }
 }
 
-fn set_error(term: &Term, recorders: &Recorders, receiver: &str, failure: Option<&RuleFailure>) {
-    for id in recorders.ids() {
+fn set_error(term: &Term, ids: &[String], receiver: &str, failure: Option<&RuleFailure>) {
+    for id in ids {
         term.alerts.statuses.with(id, |status| {
             status.receiver_errors.remove(receiver);
             status.receiver_errors.extend(failure.map(|failure| (receiver.to_owned(), failure.to_string())));
@@ -180,7 +174,7 @@ fn set_error(term: &Term, recorders: &Recorders, receiver: &str, failure: Option
 /// The next samples of one metric.
 struct Job {
     metric: RecordedMetric,
-    recorders: Recorders,
+    ids: Vec<String>,
     cursor: SampleCursor,
     unsent: Unsent,
 }
@@ -199,16 +193,10 @@ impl Job {
         let has_samples = found.as_ref().is_ok_and(|found| *found);
         let outcome = async { self.send(term, receiver, time, found?).await }.await;
         let is_retried = outcome.as_ref().is_err_and(RuleFailure::is_transient);
-        if !matches!(outcome, Ok(false)) {
-            let counted = if outcome.is_ok() {
-                "sent"
-            } else if is_retried {
-                "failed"
-            } else {
-                "dropped"
-            };
+        let failed = if is_retried { "failed" } else { "dropped" };
+        if let Some(counted) = outcome.as_ref().map_or(Some(failed), |counted| *counted) {
             term.metrics().notified(receiver.name.as_str(), counted, 1);
-            set_error(term, &self.recorders, receiver.name.as_str(), outcome.as_ref().err());
+            set_error(term, &self.ids, receiver.name.as_str(), outcome.as_ref().err());
         }
         if let Some((_, cursor)) = lock_unpoisoned(&queue.0).get_mut(&self.metric).filter(|_| !is_retried) {
             cursor.advance(&self.cursor, time, has_samples);
@@ -216,17 +204,18 @@ impl Job {
         !is_retried
     }
 
-    /// Sends the samples of `time`, and ends the series that their group had before. Returns false if there is nothing to say.
+    /// Sends the samples of `time`, and ends the series that their group had before. Returns the outcome to count, if it said
+    /// anything.
     async fn send(
         &self,
         term: &Term,
         receiver: &ReceiverSettings,
         time: i64,
         is_found: bool,
-    ) -> Result<bool, RuleFailure> {
+    ) -> Result<Option<&'static str>, RuleFailure> {
         let previous = self.cursor.previous(time, is_found);
         if !is_found && previous.is_none() {
-            return Ok(false);
+            return Ok(None);
         }
         if !self.cursor.has_rules() && time < term.alerts.now() - nanos(limits::RULE_CATCH_UP_MAX) {
             return Err(RuleFailure::Permanent("the samples are too old".to_owned()));
@@ -240,12 +229,12 @@ impl Job {
         };
         let (metric, external) = (self.metric.clone(), term.alerts.external());
         let body = term.alerts.compute(tenant, move || body(&metric, &external, time, &samples, &previous)).await?;
-        let Some(body) = body else { return Ok(false) };
+        let Some(body) = body else { return Ok(None) };
         match gate.send(term, ReceiverRequest::post(receiver, None, body)).await {
-            Ok(()) => Ok(true),
-            Err(SendError::Rejected(_)) if self.cursor.may_repeat(time) => Ok(true),
+            Ok(()) => Ok(Some("sent")),
+            Err(SendError::Rejected(_)) if self.cursor.may_repeat(time) => Ok(Some("repeated")),
             Err(error) => {
-                self.recorders.ids().take(1).for_each(|id| error.log(term, id, receiver.name.as_str()));
+                self.ids.iter().take(1).for_each(|id| error.log(term, id, receiver.name.as_str()));
                 let failure =
                     if let SendError::Rejected(_) = error { RuleFailure::Permanent } else { RuleFailure::Transient };
                 Err(failure(error.to_string()))

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::AlertsHandle;
-use super::lineage::Lineage;
 use crate::peers::call::PeerRequest;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -34,11 +33,7 @@ pub(super) struct RuleStatus {
     #[serde(skip)]
     pub(super) is_failure_reported: Option<bool>,
     /// The time through which a metric rule is evaluated, and its next evaluation.
-    #[serde(skip)]
     pub(super) progress: Option<(i64, i64)>,
-    /// Set for a metric rule that was added while this node evaluated.
-    #[serde(skip)]
-    pub(super) lineage: Option<Lineage>,
     #[serde(skip)]
     pub(super) counts: StateCounts,
 }

@@ -12,7 +12,7 @@ use millpond_core::limits;
 use millpond_core::rules::alerts::{Change, Transition};
 use millpond_core::rules::rule::RuleIdentity;
 use millpond_core::rules::state::{Destination, Evaluated, RuleState};
-use millpond_core::rules::stored::Heartbeat;
+use millpond_core::rules::stored::{Checkpoint, Heartbeat};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -54,7 +54,7 @@ impl QuerySlots {
 pub(super) struct Term {
     pub(super) alerts: AlertsHandle,
     /// The time through which earlier evaluators evaluated every metric rule.
-    pub(super) checkpoint: i64,
+    pub(super) checkpoint: Checkpoint,
     /// The last one of those evaluators.
     pub(super) heartbeat: Heartbeat,
     pub(super) metric_slots: QuerySlots,
@@ -70,7 +70,7 @@ pub(super) struct Term {
 }
 
 impl Term {
-    pub(super) fn new(alerts: AlertsHandle, checkpoint: i64, heartbeat: Heartbeat) -> Self {
+    pub(super) fn new(alerts: AlertsHandle, checkpoint: Checkpoint, heartbeat: Heartbeat) -> Self {
         let (metric_slots, match_slots, gates) = Default::default();
         Self {
             alerts,

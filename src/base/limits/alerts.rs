@@ -49,7 +49,7 @@ pub const RULE_TIMEOUTS_MAX: u32 = 3;
 pub const RULE_CHECKPOINT_EVERY: Duration = Duration::from_mins(1);
 /// The interval at which the evaluator stores that writes are accepted. Its successor may take an outage to be longer by this much.
 pub const RULE_HEARTBEAT_EVERY: Duration = Duration::from_secs(5);
-/// The time within which a rule with the query of a deleted one makes the evaluations that were overdue.
+/// The time within which a rule with the query of a removed one goes on where that has stopped.
 pub const RULE_MOVE_WITHIN: Duration = Duration::from_mins(1);
 /// The default and the maximum of `alerts.sender_wait`. The default is the longest pause of Loki's own clients.
 pub const SENDER_WAIT: (Duration, Duration) = (Duration::from_mins(5), Duration::from_mins(30));

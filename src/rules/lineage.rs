@@ -1,0 +1,157 @@
+//! Lets a new rule go on where its predecessors have stopped. Otherwise an edit or a move would skip the evaluations that wait for senders,
+//! and the matches that wait for a notification.
+//!
+//! The node that stores a group decides this once, and puts the result into the rule's origin, so every evaluator does the same.
+
+use millpond_base::limits;
+use millpond_base::time::nanos;
+use millpond_cluster::CatalogueValue;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::rule::Rule;
+use crate::spec::RuleSpec;
+use crate::state::RuleState;
+use crate::stored::{self, OwnedGroup, RuleOrigin, StoredGroup, query_hash};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage {
+    /// When the oldest predecessor began. The rule waits for the senders of any later outage.
+    pub since: i64,
+    /// The rule is not evaluated for earlier times.
+    pub first: i64,
+}
+
+impl Lineage {
+    fn join(self, other: Self) -> Self {
+        Self { since: self.since.min(other.since), first: self.first.min(other.first) }
+    }
+}
+
+/// What a rule leaves to a successor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    /// The rule's [`query_hash`].
+    query: u64,
+    /// A hash of its name.
+    name: u64,
+    lineage: Lineage,
+    /// Where a match rule has last notified.
+    offsets: Option<Vec<u64>>,
+    /// When this was noted.
+    at: i64,
+}
+
+impl Predecessor {
+    /// `through` is the time through which the rule is known to be evaluated.
+    pub fn of(rule: &Rule, state: Option<&RuleState>, through: i64, now: i64) -> Self {
+        let own = rule.origin.lineage();
+        let stored = state.map_or(0, |state| state.evaluated_at).max(own.first);
+        let first = match stored.max(through) {
+            _ if rule.is_match_rule() => stored,
+            // A successor with a shorter interval does not make up for the past.
+            through if rule.schedule.after(through) > now => now,
+            through => through,
+        };
+        let offsets = state.and_then(|state| state.offsets.clone()).or_else(|| rule.origin.offsets.clone());
+        let (query, name) = (rule.query_hash, xxh3_64(rule.spec.name.as_bytes()));
+        Self { query, name, lineage: Lineage { first, ..own }, offsets, at: now }
+    }
+
+    fn is_recent(&self, now: i64) -> bool {
+        now.abs_diff(self.at) < nanos(limits::RULE_MOVE_WITHIN).cast_unsigned()
+    }
+
+    fn leave_to(&self, origin: &mut RuleOrigin) {
+        // The ends of the shards are later than any predecessor, and a shard that one does not know is read from its start.
+        if let (Some(own), Some(earlier)) = (&mut origin.offsets, &self.offsets) {
+            *own = own.iter().zip(earlier).map(|(own, earlier)| *own.min(earlier)).collect();
+        }
+        origin.inherited = Some(origin.lineage().join(self.lineage));
+    }
+}
+
+/// The rules that have recently left a group, because a client may remove a rule before it adds it elsewhere. It has the group's name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemovedRules {
+    rules: Vec<Predecessor>,
+}
+
+impl CatalogueValue for RemovedRules {
+    const KIND: &'static str = "removed-rules";
+
+    fn encode(&self) -> Vec<u8> {
+        stored::encode(self)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, String> {
+        stored::decompress(bytes)
+    }
+}
+
+impl RemovedRules {
+    pub fn with(self, removed: &[Predecessor], now: i64) -> Self {
+        let is_kept = |old: &Predecessor| removed.iter().all(|new| (new.query, new.name) != (old.query, old.name));
+        let earlier = self.recent(now).filter(is_kept);
+        Self { rules: removed.iter().cloned().chain(earlier).take(2 * limits::RULES_PER_GROUP_MAX).collect() }
+    }
+
+    pub fn recent(self, now: i64) -> impl Iterator<Item = Predecessor> {
+        self.rules.into_iter().filter(move |rule| rule.is_recent(now))
+    }
+}
+
+/// The rules of a tenant that those of a new group may stand for.
+#[derive(Debug, Default)]
+pub struct Predecessors {
+    /// Those that the change removes from the group.
+    pub removed: Vec<Predecessor>,
+    /// Those that stay, in any group.
+    pub others: Vec<Predecessor>,
+    /// Those that earlier changes have removed.
+    pub earlier: Vec<Predecessor>,
+}
+
+impl Predecessors {
+    /// Returns those with this query. The rule's name is preferred, and then the latest knowledge.
+    fn of(&self, rule: &RuleSpec, query: u64) -> impl Iterator<Item = &Predecessor> {
+        let name = xxh3_64(rule.name.as_bytes());
+        // A match rule of another name that stays is not being moved, and notifies of its matches itself.
+        let others = self.others.iter().filter(move |other| other.offsets.is_none() || other.name == name);
+        let all =
+            self.removed.iter().chain(others).map(|it| (it, false)).chain(self.earlier.iter().map(|it| (it, true)));
+        let ranked =
+            all.filter(move |(it, _)| it.query == query).map(move |(it, is_old)| (it, (it.name != name, is_old)));
+        let best = ranked.clone().map(|(_, rank)| rank).min();
+        ranked.filter(move |(_, rank)| Some(*rank) == best).map(|(it, _)| it)
+    }
+}
+
+impl StoredGroup {
+    /// Links the rules that `old` lacks to their predecessors: those with their query, and for a metric rule all that it replaces.
+    pub fn take_over(&mut self, old: Option<&Self>, predecessors: &Predecessors) {
+        let OwnedGroup { tenant, selector, spec, .. } = &self.group;
+        let old = old.filter(|old| old.group.selector == *selector);
+        let earlier = old.into_iter().flat_map(|old| old.group.spec.rules.iter().zip(&old.origins));
+        let (kept, mut removed): (Vec<_>, Vec<_>) = earlier.partition(|(_, it)| self.has_rule(&it.id));
+        let replaced = predecessors.removed.iter().filter(|it| old.is_some() && it.offsets.is_none());
+        let old_offset = old.map(|old| old.group.spec.query_offset).filter(|offset| *offset != spec.query_offset);
+        for (rule, origin) in spec.rules.iter().zip(&mut self.origins) {
+            if kept.iter().all(|(_, it)| it.id != origin.id) {
+                let is_metric = origin.offsets.is_none();
+                let moved = predecessors.of(rule, query_hash(tenant, selector, rule));
+                replaced.clone().filter(|_| is_metric).chain(moved).for_each(|it| it.leave_to(origin));
+                let same =
+                    removed.iter().position(|(it, _)| rule.is_recording && it.is_recording && it.name == rule.name);
+                let Some((_, replaced)) = same.map(|at| removed.remove(at)) else { continue };
+                (origin.samples_id, origin.first_offset) =
+                    (Some(replaced.samples_id().to_owned()), replaced.first_offset);
+            }
+            origin.first_offset = origin.first_offset.or(old_offset.filter(|_| rule.is_recording).map(nanos));
+        }
+    }
+
+    pub fn has_rule(&self, id: &str) -> bool {
+        self.origins.iter().any(|origin| origin.id == id)
+    }
+}
