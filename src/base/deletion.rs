@@ -177,6 +177,11 @@ impl DeleteRequest {
         matches!(self.stage, DeleteStage::Done { .. })
     }
 
+    /// Returns true once it may wait no longer for the erasure of other requests.
+    pub fn is_pressing(&self, now: i64) -> bool {
+        now.saturating_sub(self.erase_at) >= self.deadline.saturating_sub(self.erase_at) / 4
+    }
+
     pub fn is_overdue(&self, now: i64) -> bool {
         !self.is_done() && now > self.deadline
     }

@@ -127,6 +127,14 @@ impl ClusterState {
             && [earlier, later].iter().all(|reports| self.erasing_progress(version, reports).is_complete())
     }
 
+    /// Returns true if all nodes are at work on the requests through `version`. New ones then wait and begin together. Otherwise a steady
+    /// flow of them would keep the replicas changing, and no request would ever be proven erased.
+    pub fn is_erasing(&self, version: RaftIndex, earlier: &StorageReports, later: &StorageReports) -> bool {
+        version > RaftIndex(0)
+            && self.current_nodes().all(|node| later.contains_key(&node))
+            && !self.is_erased(version, earlier, later)
+    }
+
     /// Returns the progress of a request that began purging at `version`.
     pub fn purging_progress(&self, version: RaftIndex, reports: &StorageReports) -> ErasureProgress {
         let mut progress = self.reporting(version, reports);

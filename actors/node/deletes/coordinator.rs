@@ -129,6 +129,15 @@ impl Coordinator {
         let now = worker.storage.now();
         self.retain_due(worker, &mut open, now);
         open.retain(|request| !awaits_derived(&request.value));
+        // If the tier is down, the running erasure cannot end, and need not keep the others from the local files.
+        let is_stuck = worker.storage.progress.lock().description_error.is_some();
+        let is_pressing = |it: &Versioned<DeleteRequest>| is_hidden(it) && it.value.is_pressing(now);
+        if cluster.is_erasing(active.erasing.version, &earlier, &self.earlier)
+            && !is_stuck
+            && !open.iter().any(is_pressing)
+        {
+            open.retain(|request| !is_hidden(request));
+        }
         self.fences.clear();
         let oldest = open.iter().filter(|request| is_hidden(request)).map(|request| request.value.grace_start()).min();
         let mut outcome = if let Some(oldest) = oldest {

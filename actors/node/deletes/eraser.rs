@@ -1,7 +1,7 @@
 //! `storage/eraser`: rewrites the segments that have deleted or expired records. Each replica erases its own files, and a shard's leader
 //! also erases its tier.
 //!
-//! It searches each entry of a shard's segment list once, and remembers the entry's handle. A compaction, repair or restart creates new
+//! It searches each entry of a shard's segment list once for each request, and remembers the entry's handle. A compaction, repair or restart creates new
 //! handles, which are searched again. A replica counts as erased once all its entries are, it has no other files, and its Raft log is
 //! trimmed. That lasts until it next copies a file from a peer. `millpond_core::cluster` decides when all replicas together are done.
 //!
@@ -46,7 +46,8 @@ struct ReplicaEraser {
     has_leftovers: bool,
 }
 
-/// The entries that had nothing to erase, by their last offset, each with a number that identifies what was searched for.
+/// The entries that had nothing to erase, by their last offset, each with a number that identifies what was searched for. For requests,
+/// that is the version of the newest.
 #[derive(Debug, Default)]
 struct Searched(BTreeMap<Offset, (ListEntry, u64)>);
 
@@ -54,17 +55,18 @@ struct Searched(BTreeMap<Offset, (ListEntry, u64)>);
 type Wanted = (Vec<Arc<Deletion>>, u64);
 
 impl Searched {
-    fn has(&self, entry: &ListEntry, key: u64) -> bool {
-        self.0.get(&entry.meta().to).is_some_and(|(searched, searched_for)| searched.is(entry) && *searched_for == key)
+    fn key(&self, entry: &ListEntry) -> Option<u64> {
+        self.0.get(&entry.meta().to).filter(|(searched, _)| searched.is(entry)).map(|(_, key)| *key)
     }
 
-    /// Erases from every entry of a shard what `wanted` returns for it. Sets `has_rewritten` before it changes a local file.
+    /// Erases from every entry of a shard what `wanted` returns for it and for its last search.
+    /// Sets `has_rewritten` before it changes a local file.
     async fn erase_all(
         &mut self,
         worker: &Worker,
         shard: ShardId,
         has_rewritten: &mut bool,
-        wanted: impl Fn(&ListEntry) -> Wanted,
+        wanted: impl Fn(&ListEntry, Option<u64>) -> Wanted,
     ) -> Result<(), JobError> {
         // Local files come first, so that they are erased even if the tier is down.
         for is_tiered in [false, true] {
@@ -75,10 +77,8 @@ impl Searched {
                     .segments
                     .iter()
                     .filter(|entry| entry.meta().to >= next && entry.tiered().is_some() == is_tiered);
-                let mut entries = entries.map(|entry| (entry, wanted(entry)));
-                let Some((entry, (deletions, key))) =
-                    entries.find(|(entry, (deletions, key))| !deletions.is_empty() && !self.has(entry, *key))
-                else {
+                let mut entries = entries.map(|entry| (entry, wanted(entry, self.key(entry))));
+                let Some((entry, (deletions, key))) = entries.find(|(_, (deletions, _))| !deletions.is_empty()) else {
                     self.0.retain(|to, (searched, _)| {
                         view.segments.entry_at(*to).is_some_and(|entry| entry.is(searched))
                     });
@@ -172,10 +172,11 @@ impl ReplicaEraser {
         if is_marked && (marked.tier_erased >= version || !worker.leads(shard)) {
             return Ok(());
         }
-        let erasing = deletes.hiding.values().filter(|request| request.is_erasing()).cloned().collect();
-        let to_erase = worker.context().deletions(erasing).await.map_err(JobError::failed)?;
-        let wanted = |entry: &ListEntry| -> Wanted {
-            let overlapping = to_erase.iter().filter(|deletion| deletion.overlaps(shard, &entry.meta().summary()));
+        let erasing = Vec::from_iter(deletes.hiding.values().filter(|request| request.is_erasing()).cloned());
+        let to_erase = worker.context().deletions(erasing.clone()).await.map_err(JobError::failed)?;
+        let wanted = |entry: &ListEntry, searched: Option<u64>| -> Wanted {
+            let newer = erasing.iter().zip(&to_erase).filter(|(request, _)| searched < Some(request.version.0));
+            let overlapping = newer.map(|(_, it)| it).filter(|it| it.overlaps(shard, &entry.meta().summary()));
             (overlapping.cloned().collect(), version.0)
         };
         self.for_deletes.erase_all(worker, shard, &mut self.has_leftovers, wanted).await?;
@@ -187,7 +188,7 @@ impl ReplicaEraser {
         };
         let is_erased = |is_tiered: bool| {
             let mut entries = view.segments.iter().filter(|entry| entry.tiered().is_some() == is_tiered);
-            entries.all(|entry| wanted(entry).0.is_empty() || self.for_deletes.has(entry, version.0))
+            entries.all(|entry| wanted(entry, self.for_deletes.key(entry)).0.is_empty())
         };
         if !is_erased(false) {
             return Err(JobError::waiting("searching its new segments"));
@@ -226,14 +227,14 @@ impl ReplicaEraser {
                 rules.iter().filter_map(|freeing| Some((freeing, freeing.start(&view, now)?))).collect();
             // A view pins its files.
             drop(view);
-            let wanted = |entry: &ListEntry| -> Wanted {
+            let wanted = |entry: &ListEntry, searched: Option<u64>| -> Wanted {
                 let meta = entry.meta();
                 let expired = started
                     .iter()
                     .filter(|(freeing, start)| meta.from >= *start && meta.max_timestamp < freeing.rule.cutoff(now))
                     .map(|(freeing, _)| freeing);
                 let key = expired.clone().fold(0, |key, freeing| key ^ freeing.fingerprint);
-                (expired.map(|freeing| Arc::clone(&freeing.deletion)).collect(), key)
+                (expired.filter(|_| searched != Some(key)).map(|freeing| Arc::clone(&freeing.deletion)).collect(), key)
             };
             self.for_rules.erase_all(worker, shard, &mut self.has_leftovers, wanted).await?;
             self.rules_checked = Some(Instant::now());

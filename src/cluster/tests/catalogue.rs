@@ -121,6 +121,17 @@ fn records_stay_hidden_until_two_equal_rounds_show_every_replica_erased() {
 }
 
 #[test]
+fn new_requests_wait_for_a_running_erasure_unless_a_node_is_down() {
+    let (cluster, searching) = (upgraded(), replica_changed(1, |replica| replica.tier_erased = RaftIndex(9)));
+    assert!(
+        cluster.is_erasing(VERSION, &searching, &searching) && cluster.is_erasing(VERSION, &searching, &finished())
+    );
+    assert!(!cluster.is_erasing(VERSION, &finished(), &finished()));
+    assert!(!cluster.is_erasing(RaftIndex(0), &searching, &searching));
+    assert!(!cluster.is_erasing(VERSION, &searching, &searching.clone().into_iter().take(2).collect()));
+}
+
+#[test]
 fn a_request_is_done_once_every_node_has_purged_and_every_shard_is_swept() {
     let cluster = upgraded();
     assert!(cluster.purging_progress(VERSION, &finished()).is_complete());

@@ -110,6 +110,9 @@ impl Listing {
         waiting.extend(self.reports.iter().filter_map(|(node, report)| {
             Some(format!("node {node} cannot advance the request: {}", report.coordinator_error.as_ref()?))
         }));
+        if waiting.is_empty() && matches!(request.stage, DeleteStage::Hidden(_)) {
+            waiting.push("it waits to begin with the next erasure".to_owned());
+        }
         (base + share, waiting)
     }
 
