@@ -3,6 +3,8 @@
 //!
 //! The node that stores a group decides this once, and puts the result into the rule's origin, so every evaluator does the same.
 
+use std::cmp::Reverse;
+
 use millpond_base::limits;
 use millpond_base::time::nanos;
 use millpond_cluster::CatalogueValue;
@@ -12,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::rule::Rule;
 use crate::spec::RuleSpec;
 use crate::state::RuleState;
-use crate::stored::{self, OwnedGroup, RuleOrigin, StoredGroup, query_hash};
+use crate::stored::{self, OwnedGroup, RuleOrigin, StoredGroup, serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
@@ -28,13 +30,34 @@ impl Lineage {
     }
 }
 
+/// Hashes by which a successor recognizes a rule. Several may have one query, such as a pager and a daily digest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Likeness {
+    /// With the tenant and the selector.
+    pub query: u64,
+    /// Of all that decides when it notifies whom.
+    settings: u64,
+    name: u64,
+}
+
+impl Likeness {
+    pub fn of(OwnedGroup { tenant, selector, spec: group, .. }: &OwnedGroup, rule: &RuleSpec) -> Self {
+        let of_group = (group.effective_interval(), group.query_offset, &group.labels, &group.receivers);
+        let settings = (of_group, rule.pending_for, &rule.by, &rule.labels, &rule.receivers);
+        let [query, settings] =
+            [serialize(&(tenant, selector, &rule.query)), serialize(&settings)].map(|it| xxh3_64(&it));
+        Self { query, settings, name: xxh3_64(rule.name.as_bytes()) }
+    }
+}
+
 /// What a rule leaves to a successor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
-    /// The rule's [`query_hash`].
-    query: u64,
-    /// A hash of its name.
-    name: u64,
+    /// A hash of the rule's id.
+    id: u64,
+    likeness: Likeness,
+    /// See [`RuleOrigin::succeeds`].
+    succeeds: Option<u64>,
     lineage: Lineage,
     /// Where a match rule has last notified.
     offsets: Option<Vec<u64>>,
@@ -45,17 +68,22 @@ pub struct Predecessor {
 impl Predecessor {
     /// `through` is the time through which the rule is known to be evaluated.
     pub fn of(rule: &Rule, state: Option<&RuleState>, through: i64, now: i64) -> Self {
-        let own = rule.origin.lineage();
-        let stored = state.map_or(0, |state| state.evaluated_at).max(own.first);
+        let Rule { origin, likeness, .. } = rule;
+        let stored = state.map_or(0, |state| state.evaluated_at).max(origin.lineage().first);
         let first = match stored.max(through) {
             _ if rule.is_match_rule() => stored,
             // A successor with a shorter interval does not make up for the past.
             through if rule.schedule.after(through) > now => now,
             through => through,
         };
-        let offsets = state.and_then(|state| state.offsets.clone()).or_else(|| rule.origin.offsets.clone());
-        let (query, name) = (rule.query_hash, xxh3_64(rule.spec.name.as_bytes()));
-        Self { query, name, lineage: Lineage { first, ..own }, offsets, at: now }
+        Self {
+            id: xxh3_64(origin.id.as_bytes()),
+            likeness: *likeness,
+            succeeds: origin.succeeds,
+            lineage: Lineage { first, ..origin.lineage() },
+            offsets: state.and_then(|state| state.offsets.clone()).or_else(|| origin.offsets.clone()),
+            at: now,
+        }
     }
 
     fn is_recent(&self, now: i64) -> bool {
@@ -91,7 +119,7 @@ impl CatalogueValue for RemovedRules {
 
 impl RemovedRules {
     pub fn with(self, removed: &[Predecessor], now: i64) -> Self {
-        let is_kept = |old: &Predecessor| removed.iter().all(|new| (new.query, new.name) != (old.query, old.name));
+        let is_kept = |old: &Predecessor| removed.iter().all(|new| new.id != old.id);
         let earlier = self.recent(now).filter(is_kept);
         Self { rules: removed.iter().cloned().chain(earlier).take(2 * limits::RULES_PER_GROUP_MAX).collect() }
     }
@@ -113,24 +141,31 @@ pub struct Predecessors {
 }
 
 impl Predecessors {
-    /// Returns those with this query. The rule's name is preferred, and then the latest knowledge.
-    fn of(&self, rule: &RuleSpec, query: u64) -> impl Iterator<Item = &Predecessor> {
-        let name = xxh3_64(rule.name.as_bytes());
-        // A match rule of another name that stays is not being moved, and notifies of its matches itself.
-        let others = self.others.iter().filter(move |other| other.offsets.is_none() || other.name == name);
-        let all =
-            self.removed.iter().chain(others).map(|it| (it, false)).chain(self.earlier.iter().map(|it| (it, true)));
-        let ranked =
-            all.filter(move |(it, _)| it.query == query).map(move |(it, is_old)| (it, (it.name != name, is_old)));
-        let best = ranked.clone().map(|(_, rank)| rank).min();
-        ranked.filter(move |(_, rank)| Some(*rank) == best).map(|(it, _)| it)
+    /// Returns the rule with this query that a new one most likely stands for, and whether it does so for certain. Of equally similar
+    /// ones, that is the last to have gone.
+    fn of(&self, new: Likeness) -> Option<(&Predecessor, bool)> {
+        let gone = self.removed.iter().chain(&self.earlier).map(|it| (it, true));
+        let all = gone.chain(self.others.iter().map(|it| (it, false))).filter(|(it, _)| it.likeness.query == new.query);
+        let differences = |it: &Predecessor| (it.likeness.settings != new.settings, it.likeness.name != new.name);
+        let is_candidate = |(it, is_gone): &(&Predecessor, bool)| {
+            if *is_gone {
+                // Its successor knows better by now.
+                all.clone().all(|(other, _)| other.succeeds != Some(it.id))
+            } else {
+                // An unrelated match rule notifies of its matches itself.
+                it.offsets.is_none() || differences(it) != (true, true)
+            }
+        };
+        let (best, is_gone) =
+            all.clone().filter(is_candidate).min_by_key(|(it, is_gone)| (differences(it), !is_gone, Reverse(it.at)))?;
+        Some((best, is_gone || best.likeness.settings == new.settings))
     }
 }
 
 impl StoredGroup {
-    /// Links the rules that `old` lacks to their predecessors: those with their query, and for a metric rule all that it replaces.
+    /// Links the rules that `old` lacks to their predecessors: one with their query, and for a metric rule all that it replaces.
     pub fn take_over(&mut self, old: Option<&Self>, predecessors: &Predecessors) {
-        let OwnedGroup { tenant, selector, spec, .. } = &self.group;
+        let OwnedGroup { selector, spec, .. } = &self.group;
         let old = old.filter(|old| old.group.selector == *selector);
         let earlier = old.into_iter().flat_map(|old| old.group.spec.rules.iter().zip(&old.origins));
         let (kept, mut removed): (Vec<_>, Vec<_>) = earlier.partition(|(_, it)| self.has_rule(&it.id));
@@ -139,8 +174,13 @@ impl StoredGroup {
         for (rule, origin) in spec.rules.iter().zip(&mut self.origins) {
             if kept.iter().all(|(_, it)| it.id != origin.id) {
                 let is_metric = origin.offsets.is_none();
-                let moved = predecessors.of(rule, query_hash(tenant, selector, rule));
-                replaced.clone().filter(|_| is_metric).chain(moved).for_each(|it| it.leave_to(origin));
+                let moved = predecessors.of(Likeness::of(&self.group, rule));
+                replaced
+                    .clone()
+                    .filter(|_| is_metric)
+                    .chain(moved.map(|(it, _)| it))
+                    .for_each(|it| it.leave_to(origin));
+                origin.succeeds = moved.filter(|(_, is_certain)| *is_certain).map(|(it, _)| it.id);
                 let same =
                     removed.iter().position(|(it, _)| rule.is_recording && it.is_recording && it.name == rule.name);
                 let Some((_, replaced)) = same.map(|at| removed.remove(at)) else { continue };

@@ -17,11 +17,12 @@ use millpond_query::{QueryError, budget, parser, search};
 use serde::{Deserialize, Serialize};
 
 use crate::alerts::{Alert, FAILING_RULE_LABEL, FAILURE_NAME};
+use crate::lineage::Likeness;
 use crate::matches::OVERFLOW_LABEL;
 use crate::schedule::Schedule;
 use crate::silence::Silence;
 use crate::spec::RuleSpec;
-use crate::stored::{RuleOrigin, StoredGroup, query_hash, serialize};
+use crate::stored::{RuleOrigin, StoredGroup, serialize};
 use crate::{LabelMap, shortened};
 
 pub const ALERT_NAME_LABEL: &str = "alertname";
@@ -149,8 +150,7 @@ pub struct Rule {
     /// The rule as written, with the labels of its group added.
     pub spec: RuleSpec,
     pub query: RuleQuery,
-    /// See [`query_hash`].
-    pub query_hash: u64,
+    pub likeness: Likeness,
     pub schedule: Schedule,
     pub query_offset: i64,
     /// The maximum number of alerts or series.
@@ -201,7 +201,7 @@ impl Rule {
                     ..spec.clone()
                 },
                 query: RuleQuery::parse(spec)?,
-                query_hash: query_hash(&group.tenant, &group.selector, spec),
+                likeness: Likeness::of(group, spec),
                 schedule,
                 query_offset: nanos(group.spec.query_offset),
                 limit: if group.spec.limit == 0 { usize::MAX } else { group.spec.limit as usize },

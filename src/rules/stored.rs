@@ -50,6 +50,9 @@ pub struct RuleOrigin {
     /// Set if the rule has predecessors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherited: Option<Lineage>,
+    /// A hash of the id of the one whose place it has taken, so that no later rule makes up for the same time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub succeeds: Option<u64>,
 }
 
 impl RuleOrigin {
@@ -103,11 +106,6 @@ pub struct Heartbeat {
     pub at: i64,
     /// The start and the end of each.
     pub outages: Vec<(i64, i64)>,
-}
-
-/// Identifies a rule across groups and names.
-pub fn query_hash(tenant: &str, selector: &[Matcher], rule: &RuleSpec) -> u64 {
-    xxh3_64(&serialize(&(tenant, selector, &rule.query)))
 }
 
 impl CatalogueValue for Heartbeat {
@@ -208,6 +206,7 @@ impl StoredGroup {
                     samples_id: None,
                     first_offset: None,
                     inherited: None,
+                    succeeds: None,
                 }
             })
         });

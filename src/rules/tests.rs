@@ -517,18 +517,43 @@ fn a_rule_continues_those_that_it_replaces_or_whose_query_and_selector_it_has() 
     assert_eq!(lineages(&added, Vec::new()), [(MINUTE, MINUTE), (now, now), (5, 80 * MINUTE), (now, now), (6, now)]);
 }
 
+/// Returns a match rule that is added at `now` beside `others`, after the removals in `earlier`.
+fn match_rule(name: &str, interval: &str, now: i64, others: &[&StoredGroup], earlier: &RemovedRules) -> StoredGroup {
+    let group = owned(&format!("{{name: g, interval: {interval}, rules: [{{alert: {name}, search: panic}}]}}"));
+    let mut new = StoredGroup::new(group, None, now, vec![Some(vec![now.cast_unsigned()])]);
+    let others = others.iter().flat_map(|other| left_by(other, 0, now)).collect();
+    new.take_over(None, &Predecessors { removed: Vec::new(), others, earlier: earlier.clone().recent(now).collect() });
+    new
+}
+
+fn offset_of(group: &StoredGroup) -> i64 {
+    group.origins[0].offsets.as_ref().unwrap()[0].cast_signed()
+}
+
 #[test]
-fn a_match_rule_continues_a_removed_one_with_its_query_for_a_while_and_prefers_its_own_name() {
-    let rule = |name, now| group_with(None, now, &[(name, r#"{a="b"}"#)]);
-    let removed = RemovedRules::default().with(&left_by(&rule("A", 1), 0, 10), 10);
-    let removed = removed.with(&left_by(&rule("B", 2), 0, 10), 10).with(&left_by(&rule("B", 3), 0, 10), 10);
+fn a_match_rule_continues_the_most_similar_one_with_its_query_even_if_that_has_just_gone() {
+    let none = RemovedRules::default();
+    let [digest, pager] = [("1h", 1), ("1s", 2)].map(|(interval, now)| match_rule("A", interval, now, &[], &none));
+    let removed = none.clone().with(&left_by(&digest, 0, 10), 10);
     let late = 10 + millpond_base::time::nanos(limits::RULE_MOVE_WITHIN);
-    for (name, now, offset) in [("A", 20, 1), ("B", 20, 3), ("C", 20, 4), ("D", 20, 1), ("D", late, late)] {
-        let (others, earlier) = (left_by(&rule("C", 4), 0, now), removed.clone().recent(now).collect());
-        let mut new = rule(name, now);
-        new.take_over(None, &Predecessors { removed: Vec::new(), others, earlier });
-        assert_eq!(new.origins[0].offsets, Some(vec![offset.cast_unsigned()]), "{name}");
+    for (name, interval, now, offset) in
+        [("A", "1h", 20, 1), ("B", "2h", 20, 1), ("B", "1s", 20, 2), ("B", "2h", late, late)]
+    {
+        assert_eq!(offset_of(&match_rule(name, interval, now, &[&pager], &removed)), offset, "{name} {interval}");
     }
+    assert_eq!(offset_of(&match_rule("A", "1s", 20, &[&digest, &pager], &none)), 2);
+}
+
+#[test]
+fn a_removed_rule_is_continued_only_once() {
+    let first = match_rule("A", "1h", 1, &[], &RemovedRules::default());
+    let removed = RemovedRules::default().with(&left_by(&first, 0, 10), 10);
+    let mut second = match_rule("B", "1h", 11, &[], &removed);
+    assert_eq!(offset_of(&second), 1);
+    // It has notified of those matches.
+    second.origins[0].offsets = Some(vec![12]);
+    assert_eq!(offset_of(&match_rule("A", "1h", 20, &[&second], &removed)), 12);
+    assert_eq!(offset_of(&match_rule("A", "1h", 20, &[], &removed.with(&left_by(&second, 0, 15), 15))), 12);
 }
 
 #[test]

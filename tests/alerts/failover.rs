@@ -181,3 +181,18 @@ async fn a_silence_from_the_labels_of_a_match_covers_later_ones_and_only_of_its_
     log(&world, 1, "web", "panic 4").await;
     assert!(!receivers.wait_for_text("hook", "panic 4").await.contains("panic 3"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deleted_rule_does_not_resolve_the_alert_of_its_copy_in_alertmanager() {
+    let (receivers, path) = (Receivers::start().await, "alertmanager/api/v2/alerts");
+    let world = single_node(&receivers.table("alertmanager", "alertmanager")).await;
+    let series = |name: &str| format!(r#"label_replace(vector(1), "series", "{name}", "", "")"#);
+    let rule = |other: &str| json!({"alert": "Down", "expr": format!("{} or {}", series("shared"), series(other))});
+    for name in ["old", "new"] {
+        world.put_group(1, &group(name, &[rule(name)])).await;
+        receivers.wait_for_text(path, &format!(r#""series":"{name}""#)).await;
+    }
+    world.put_group(1, &group("old", &[json!({"alert": "Other", "expr": "vector(0) > 1"})])).await;
+    let requests = receivers.wait_for(path, |all| all.len() > 2).await;
+    assert!(requests[2].contains(r#""series":"old""#) && !requests[2].contains("shared"), "{:?}", requests[2]);
+}

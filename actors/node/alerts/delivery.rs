@@ -1,5 +1,6 @@
 //! Delivers one rule's stored notifications to one destination, in order and at least once.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -191,7 +192,10 @@ impl Delivery {
         let gate = ReceiverGate::of(&self.term, receiver);
         let _turn = gate.turn(tenant).await;
         let Some(state) = self.state()? else { return Ok(None) };
-        let Some(message) = Message::next(&state, &self.destination, receiver.kind) else { return Ok(None) };
+        let Some(mut message) = Message::next(&state, &self.destination, receiver.kind) else { return Ok(None) };
+        if receiver.kind == ReceiverKind::Alertmanager {
+            self.leave_to_successors(&state.rule, &mut message).await?;
+        }
         let sequence = message.sequence;
         if message.alerts.is_empty() {
             let done = if message.is_silenced { Done::Silenced } else { Done::Sent };
@@ -221,6 +225,21 @@ impl Delivery {
             gate.recovered.notify_waiters();
         }
         Ok(Some(Attempt { sequence, outcome }))
+    }
+
+    /// Alertmanager knows an alert only by its labels, so a deleted rule must not resolve one that another rule of its name has.
+    async fn leave_to_successors(&self, rule: &RuleIdentity, message: &mut Message) -> Result<(), RuleFailure> {
+        let table = self.term.alerts.table(&self.term.catalogue()).await?;
+        if table.rules.contains_key(&rule.id) {
+            return Ok(());
+        }
+        let others = table.rules.values().map(|other| &other.identity);
+        for other in others.filter(|other| (&other.tenant, &other.name) == (&rule.tenant, &rule.name)) {
+            let state = self.term.state(other)?;
+            let firing = BTreeSet::from_iter(state.firing().map(|alert| &alert.labels));
+            message.alerts.retain(|(alert, _)| !firing.contains(&alert.labels));
+        }
+        Ok(())
     }
 
     async fn body(

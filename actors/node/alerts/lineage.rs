@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use millpond_core::cluster::{Catalogue, ClusterState};
-use millpond_core::rules::lineage::{Predecessor, Predecessors, RemovedRules};
+use millpond_core::rules::lineage::{Likeness, Predecessor, Predecessors, RemovedRules};
 use millpond_core::rules::rule::Rule;
 use millpond_core::rules::state::RuleState;
-use millpond_core::rules::stored::{Checkpoint, OwnedGroup, StoredGroup, query_hash, tenant_prefix};
+use millpond_core::rules::stored::{Checkpoint, OwnedGroup, StoredGroup, tenant_prefix};
 
 use super::AlertsHandle;
 use super::table::RuleTable;
@@ -24,11 +24,11 @@ impl AlertsHandle {
         let (tenant, now) = (&group.tenant, self.now());
         let rules = new.into_iter().flat_map(|new| new.group.spec.rules.iter().zip(&new.origins));
         let added = rules.filter(|(_, origin)| !table.rules.contains_key(&origin.id));
-        let queries = BTreeSet::from_iter(added.map(|(rule, _)| query_hash(tenant, &group.selector, rule)));
+        let queries = BTreeSet::from_iter(added.map(|(rule, _)| Likeness::of(group, rule).query));
         let old = table.groups.get(&group.key()).into_iter().flat_map(|old| old.rules.iter());
         let removed = Vec::from_iter(old.filter(|rule| new.is_none_or(|new| !new.has_rule(&rule.identity.id))));
         let is_other = |rule: &&Arc<Rule>| {
-            queries.contains(&rule.query_hash) && removed.iter().all(|removed| !Arc::ptr_eq(removed, rule))
+            queries.contains(&rule.likeness.query) && removed.iter().all(|removed| !Arc::ptr_eq(removed, rule))
         };
         let others = Vec::from_iter(table.rules.values().filter(is_other));
 
@@ -41,7 +41,9 @@ impl AlertsHandle {
         let checkpoint = Checkpoint::stored(catalogue, Checkpoint::NAME)?;
         let describe = |rule: &&Arc<Rule>| {
             let (id, resumed) = (&rule.identity.id, checkpoint.resume(&rule.origin, 0));
-            let through = statuses.get(id).and_then(|status| status.progress).map_or(resumed, |(through, _)| through);
+            // An evaluator of 0.2.0 tells only its last attempt, but never waits for senders.
+            let known = statuses.get(id).and_then(|it| it.progress.map(|(at, _)| at).or(it.last.map(|(at, _)| at)));
+            let through = known.unwrap_or(resumed);
             let state = catalogue.get::<RuleState>(id)?.map(|stored| stored.value);
             Ok::<_, CatalogueError>(Predecessor::of(rule, state.as_ref(), through, now))
         };
