@@ -266,6 +266,28 @@ async fn a_refused_beats_batch_takes_no_stream_and_a_lowered_limit_fails_no_stor
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_is_stored_once_although_its_topic_has_changed_its_format() {
+    let (world, listener) = start("", "").await;
+    let mut connection = listener.connect().await;
+    let retried = batch_of(Some(Producer { id: 7, epoch: 0, sequence: 0 }), &[&otlp("")]);
+    for format in ["otlp", "raw", "beats"] {
+        world.run(&["topic", "set", TOPIC, "--format", format, "--node", &world.url(1)]).await;
+        assert_eq!(connection.produce(TOPIC, 0, &retried).await.unwrap(), Ok(0), "{format}");
+    }
+    assert_eq!(values(&mut connection, TOPIC).await.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tenant_at_its_quota_still_gets_the_collectors_topic() {
+    let (world, listener) = start("", "").await;
+    world.run(&["tenant", "set", "fake", "--quota-objects", "1", "--node", &world.url(1)]).await;
+    let mut connection = listener.connect().await;
+    produce(&mut connection, TOPIC, &["text"]).await.unwrap();
+    produce(&mut connection, "otlp_logs", &[&otlp("")]).await.unwrap();
+    assert_eq!(world.query(1, r#"{service_name="checkout"}"#).await.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_beats_event_from_a_pod_keeps_its_members_with_or_without_a_message() {
     let (world, listener) = start("", "").await;
     world.run(&["topic", "set", "beats", "--format", "beats", "--node", &world.url(1)]).await;
@@ -314,8 +336,8 @@ async fn a_line_of_text_in_the_collectors_topic_does_not_make_it_raw_when_it_is_
     assert_eq!(world.query(1, r#"{service_name="checkout"}"#).await.len(), 3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_collectors_topic_is_decoded_while_the_tier_is_down_and_raw_again_once_that_shows_raw_messages() {
+/// Returns the final format of a raw `otlp_logs` that is first written to while its tier is down, and `merge`d into afterwards.
+async fn format_after_a_tier_outage(merge: bool) -> Value {
     let store = tempfile::tempdir().unwrap();
     let (tier, gone) = (store.path().join("tier"), store.path().join("gone"));
     std::fs::create_dir(&tier).unwrap();
@@ -327,7 +349,7 @@ async fn the_collectors_topic_is_decoded_while_the_tier_is_down_and_raw_again_on
     world.run(&["topic", "set", "otlp_logs", "--format", "raw", "--node", &node]).await;
     listener.connect().await.produce("otlp_logs", 0, &batch(None, &[old])).await.unwrap().unwrap();
     world.run(&["topic", "delete", "otlp_logs", "--node", &node]).await;
-    let data = world.cluster.node(1).data.join("shards");
+    let (data, log) = (world.cluster.node(1).data.join("shards"), world.cluster.node(1).log_file.clone());
     wait_until("the record is only in the tier", WAIT_TIMEOUT, async || {
         let counts = [&tier, &data].map(|dir| crate::harness::files(dir, ".blocks").len());
         if counts == [1, 0] { Ok(()) } else { Err(format!("{counts:?}")) }
@@ -342,11 +364,25 @@ async fn the_collectors_topic_is_decoded_while_the_tier_is_down_and_raw_again_on
     };
     assert_eq!([format_after_write().await, format_after_write().await], ["otlp"; 2]);
     std::fs::rename(gone, tier).unwrap();
-    wait_until("the topic is raw", 2 * WAIT_TIMEOUT, async || {
-        let format = format_after_write().await;
-        if format == "raw" { Ok(()) } else { Err(format.to_string()) }
+    if merge {
+        let (other, _listener) = start("", "").await;
+        let store = other.path_of("backups");
+        other.store(1, r#"{service_name="shop"}"#, &["text".to_owned()]).await;
+        other.run(&["backup", "run", &store, "--node", &other.url(1)]).await;
+        world.run(&["restore", "--merge", "--from", &store, "--to", &node]).await;
+    }
+    wait_until("the format is final", 2 * WAIT_TIMEOUT, async || {
+        let format = format_after_write().await.to_string();
+        std::fs::read_to_string(&log).unwrap().contains("its final format").then_some(()).ok_or(format)
     })
     .await;
+    format_after_write().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_collectors_topic_is_decoded_while_the_tier_is_down_and_then_raw_again_unless_a_merge_has_come() {
+    let formats = tokio::join!(format_after_a_tier_outage(false), format_after_a_tier_outage(true));
+    assert_eq!(formats, ("raw".into(), "otlp".into()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

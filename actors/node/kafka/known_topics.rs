@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use millpond_core::backup::RestoreProgress;
 use millpond_core::cluster::{Catalogue, ClusterCommand, ClusterState, UndecodableObject, Versioned};
 use millpond_core::id::{ClusterVersion, RaftIndex};
 use millpond_core::kafka::error::{ErrorCode, Refusal};
@@ -190,9 +191,8 @@ impl KafkaHandle {
                 KnownTopic::new(tenant, name, TopicFormat::Raw)
             };
             let command = ClusterCommand::create_object(&KnownTopic::object_name(tenant, name), &topic);
-            // The Collector is refused until its topic is stored, so the quota must not apply to one that it has been using.
-            let is_limited = !is_collectors || topic.format != TopicFormat::Raw;
-            Ok::<_, NewTopicError>(Some(cluster.within_quota(is_limited.then_some(topic.tenant), command)))
+            // The Collector would drop its batches, so its one topic is beyond the quota.
+            Ok::<_, NewTopicError>(Some(cluster.within_quota((!is_collectors).then_some(topic.tenant), command)))
         };
         let create = async {
             let _turn = self.topics.storing.acquire(tenant).await;
@@ -262,11 +262,16 @@ impl KafkaHandle {
         let Some(()) = is_due else { return };
         let settle = spawn_for_request(async move {
             let (context, tenant) = (&kafka.context, &stored.value.tenant);
-            if let Ok(topic) = kafka.collectors_topic(tenant, deadline).await
-                && change_catalogue(context, stored.replace(&topic)).await.is_ok()
-            {
-                tracing::info!(name: "topic_format_settled", tenant, format = %topic.format, "the Collector's topic has its final format");
-                drop(context.current_cluster().await);
+            if let Ok(found) = kafka.collectors_topic(tenant, deadline).await {
+                // The raw messages may be those of a merge, which keeps the format.
+                let is_merged =
+                    context.state.cluster().current().catalogue().version::<RestoreProgress>() > stored.version;
+                let topic =
+                    if is_merged { KnownTopic { is_provisional: false, ..stored.value.clone() } } else { found };
+                if change_catalogue(context, stored.replace(&topic)).await.is_ok() {
+                    tracing::warn!(name: "topic_format_settled", tenant, format = %topic.format, "the Collector's topic has its final format");
+                    drop(context.current_cluster().await);
+                }
             }
             kafka.topics.with(tenant, |topics| topics.settles_at = Some(Instant::now() + limits::KAFKA_TOPICS_RETRY));
         });

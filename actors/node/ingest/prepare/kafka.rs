@@ -58,8 +58,10 @@ pub(super) fn prepare(
         }
         None => (hash(&[&nonce.to_le_bytes()]), None),
     };
+    // Another format gives other parts, so a retry must use that of the first attempt.
+    let body = content_hash ^ *format as u64;
     let group = FamilyParts {
-        origin: BatchDedupInfo { key, body: content_hash, restored: false, may_recur: true },
+        origin: BatchDedupInfo { key, body, restored: false, may_recur: true },
         family: ShardFamily { first: *shard, stride: rules.shards, size: 1 },
         parts,
     };

@@ -206,9 +206,23 @@ impl Shared {
         outcome.map(|first| base.unwrap_or_default().of_message(first))
     }
 
+    /// A conflict means that the topic had another format at the batch's first attempt. The retry completes that.
     async fn submit(&self, QueuedBatch { batch, messages, .. }: &QueuedBatch) -> IngestResult {
+        let result = self.submit_once(batch.clone(), messages).await;
+        let formats = [TopicFormat::Raw, TopicFormat::Otlp, TopicFormat::Beats];
+        let is_conflict = matches!(result.status, IngestStatus::Conflict);
+        for format in formats.into_iter().filter(|format| is_conflict && *format != batch.format) {
+            let earlier = self.submit_once(KafkaBatch { format, ..batch.clone() }, messages).await;
+            if earlier.first_offset.is_some() || retry_delay(&earlier.status).is_some() {
+                return earlier;
+            }
+        }
+        result
+    }
+
+    async fn submit_once(&self, batch: KafkaBatch, messages: &Bytes) -> IngestResult {
         let admission = &self.port.service.ingest_handler().admission;
-        let content = SubmissionContent::Kafka { tenant: Arc::clone(&self.tenant), batch: batch.clone() };
+        let content = SubmissionContent::Kafka { tenant: Arc::clone(&self.tenant), batch };
         // The frame holds the memory of the messages.
         match admission.admit(Some(&self.tenant), 0) {
             Ok(reservation) => admission.submit(content, messages.clone(), reservation).await,

@@ -56,7 +56,7 @@ pub fn decode(
     let messages = header.compression.decompress(messages, reserve)?;
     let mut reader = MessageReader::new(header, &messages)?;
     if format != TopicFormat::Raw {
-        let (mut unread, mut content_hash) = (0..header.count, format as u64);
+        let (mut unread, mut content_hash) = (0..header.count, 0);
         let mut next = || {
             let (message, content) = reader.next()?;
             content_hash = xxh3_64_with_seed(content, content_hash);
