@@ -37,7 +37,7 @@ pub struct Likeness {
     pub query: u64,
     /// Of all that decides when it notifies whom.
     settings: u64,
-    name: u64,
+    pub name: u64,
 }
 
 impl Likeness {
@@ -48,6 +48,18 @@ impl Likeness {
             [serialize(&(tenant, selector, &rule.query)), serialize(&settings)].map(|it| xxh3_64(&it));
         Self { query, settings, name: xxh3_64(rule.name.as_bytes()) }
     }
+
+    fn resembles(self, other: Self) -> bool {
+        self.name == other.name || self.settings == other.settings
+    }
+}
+
+/// The rule whose place another has taken, so that no third one makes up for the same time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Succession {
+    id: u64,
+    /// Set if it still existed. The new rule then stands for it only while their settings are equal.
+    is_copy: bool,
 }
 
 /// What a rule leaves to a successor.
@@ -56,11 +68,12 @@ pub struct Predecessor {
     /// A hash of the rule's id.
     id: u64,
     likeness: Likeness,
-    /// See [`RuleOrigin::succeeds`].
-    succeeds: Option<u64>,
+    succeeds: Option<Succession>,
     lineage: Lineage,
     /// Where a match rule has last notified.
     offsets: Option<Vec<u64>>,
+    /// When it did.
+    notified_at: Option<i64>,
     /// When this was noted.
     at: i64,
 }
@@ -82,8 +95,19 @@ impl Predecessor {
             succeeds: origin.succeeds,
             lineage: Lineage { first, ..origin.lineage() },
             offsets: state.and_then(|state| state.offsets.clone()).or_else(|| origin.offsets.clone()),
+            notified_at: state.filter(|_| rule.is_match_rule()).map(|state| state.notified_at).max(origin.notified_at),
             at: now,
         }
+    }
+
+    fn has_replaced(&self, other: &Self) -> bool {
+        self.succeeds
+            .is_some_and(|it| it.id == other.id && (!it.is_copy || self.likeness.settings == other.likeness.settings))
+    }
+
+    fn is_needed(&self, now: i64) -> bool {
+        let is_known = |at: i64| now.abs_diff(at) < nanos(limits::ALERT_REMINDER_EVERY).cast_unsigned();
+        self.is_recent(now) || self.notified_at.is_some_and(is_known)
     }
 
     fn is_recent(&self, now: i64) -> bool {
@@ -120,12 +144,12 @@ impl CatalogueValue for RemovedRules {
 impl RemovedRules {
     pub fn with(self, removed: &[Predecessor], now: i64) -> Self {
         let is_kept = |old: &Predecessor| removed.iter().all(|new| new.id != old.id);
-        let earlier = self.recent(now).filter(is_kept);
+        let earlier = self.needed(now).filter(is_kept);
         Self { rules: removed.iter().cloned().chain(earlier).take(2 * limits::RULES_PER_GROUP_MAX).collect() }
     }
 
-    pub fn recent(self, now: i64) -> impl Iterator<Item = Predecessor> {
-        self.rules.into_iter().filter(move |rule| rule.is_recent(now))
+    pub fn needed(self, now: i64) -> impl Iterator<Item = Predecessor> {
+        self.rules.into_iter().filter(move |rule| rule.is_needed(now))
     }
 }
 
@@ -141,24 +165,31 @@ pub struct Predecessors {
 }
 
 impl Predecessors {
-    /// Returns the rule with this query that a new one most likely stands for, and whether it does so for certain. Of equally similar
-    /// ones, that is the last to have gone.
-    fn of(&self, new: Likeness) -> Option<(&Predecessor, bool)> {
-        let gone = self.removed.iter().chain(&self.earlier).map(|it| (it, true));
+    /// Returns the rules with this query that a new one most likely stands for, each with whether it has gone. Of equally similar ones,
+    /// that is the last to have gone. In doubt it stands for several, and repeats rather than skips.
+    fn of(&self, new: Likeness, now: i64) -> Vec<(&Predecessor, bool)> {
+        let gone = self.removed.iter().chain(self.earlier.iter().filter(|it| it.is_recent(now))).map(|it| (it, true));
         let all = gone.chain(self.others.iter().map(|it| (it, false))).filter(|(it, _)| it.likeness.query == new.query);
-        let differences = |it: &Predecessor| (it.likeness.settings != new.settings, it.likeness.name != new.name);
+        // An unrelated match rule that stays notifies of its matches itself.
         let is_candidate = |(it, is_gone): &(&Predecessor, bool)| {
             if *is_gone {
-                // Its successor knows better by now.
-                all.clone().all(|(other, _)| other.succeeds != Some(it.id))
+                all.clone().all(|(other, _)| !other.has_replaced(it))
             } else {
-                // An unrelated match rule notifies of its matches itself.
-                it.offsets.is_none() || differences(it) != (true, true)
+                it.offsets.is_none() || it.likeness.resembles(new)
             }
         };
-        let (best, is_gone) =
-            all.clone().filter(is_candidate).min_by_key(|(it, is_gone)| (differences(it), !is_gone, Reverse(it.at)))?;
-        Some((best, is_gone || best.likeness.settings == new.settings))
+        let rank = |(it, is_gone): &(&Predecessor, bool)| {
+            (it.likeness.settings != new.settings, it.likeness.name != new.name, !is_gone, Reverse(it.at))
+        };
+        let candidates = Vec::from_iter(all.clone().filter(is_candidate));
+        let best = candidates.iter().map(rank).min();
+        candidates.into_iter().filter(|it| Some(rank(it)) == best).collect()
+    }
+
+    /// Returns when a match rule of this name has last notified.
+    fn notified_at(&self, new: Likeness) -> Option<i64> {
+        let all = self.removed.iter().chain(&self.others).chain(&self.earlier);
+        all.filter(|it| it.likeness.name == new.name).filter_map(|it| it.notified_at).max()
     }
 }
 
@@ -173,14 +204,18 @@ impl StoredGroup {
         let old_offset = old.map(|old| old.group.spec.query_offset).filter(|offset| *offset != spec.query_offset);
         for (rule, origin) in spec.rules.iter().zip(&mut self.origins) {
             if kept.iter().all(|(_, it)| it.id != origin.id) {
-                let is_metric = origin.offsets.is_none();
-                let moved = predecessors.of(Likeness::of(&self.group, rule));
-                replaced
-                    .clone()
-                    .filter(|_| is_metric)
-                    .chain(moved.map(|(it, _)| it))
-                    .for_each(|it| it.leave_to(origin));
-                origin.succeeds = moved.filter(|(_, is_certain)| *is_certain).map(|(it, _)| it.id);
+                let (is_metric, likeness) = (origin.offsets.is_none(), Likeness::of(&self.group, rule));
+                let moved = predecessors.of(likeness, origin.since);
+                for predecessor in replaced.clone().filter(|_| is_metric).chain(moved.iter().map(|(it, _)| *it)) {
+                    predecessor.leave_to(origin);
+                }
+                origin.succeeds = match moved[..] {
+                    [(it, is_gone)] if it.likeness.resembles(likeness) => {
+                        Some(Succession { id: it.id, is_copy: !is_gone })
+                    }
+                    _ => None,
+                };
+                origin.notified_at = predecessors.notified_at(likeness).filter(|_| !is_metric);
                 let same =
                     removed.iter().position(|(it, _)| rule.is_recording && it.is_recording && it.name == rule.name);
                 let Some((_, replaced)) = same.map(|at| removed.remove(at)) else { continue };

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use crate::lineage::Lineage;
+use crate::lineage::{Lineage, Succession};
 use crate::silence::Silence;
 use crate::spec::{GroupSpec, RuleSpec};
 
@@ -50,9 +50,11 @@ pub struct RuleOrigin {
     /// Set if the rule has predecessors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherited: Option<Lineage>,
-    /// A hash of the id of the one whose place it has taken, so that no later rule makes up for the same time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub succeeds: Option<u64>,
+    pub succeeds: Option<Succession>,
+    /// When an earlier match rule of its name has last notified. Alertmanager cannot tell the two apart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notified_at: Option<i64>,
 }
 
 impl RuleOrigin {
@@ -207,6 +209,7 @@ impl StoredGroup {
                     first_offset: None,
                     inherited: None,
                     succeeds: None,
+                    notified_at: None,
                 }
             })
         });

@@ -522,7 +522,7 @@ fn match_rule(name: &str, interval: &str, now: i64, others: &[&StoredGroup], ear
     let group = owned(&format!("{{name: g, interval: {interval}, rules: [{{alert: {name}, search: panic}}]}}"));
     let mut new = StoredGroup::new(group, None, now, vec![Some(vec![now.cast_unsigned()])]);
     let others = others.iter().flat_map(|other| left_by(other, 0, now)).collect();
-    new.take_over(None, &Predecessors { removed: Vec::new(), others, earlier: earlier.clone().recent(now).collect() });
+    new.take_over(None, &Predecessors { removed: Vec::new(), others, earlier: earlier.clone().needed(now).collect() });
     new
 }
 
@@ -542,6 +542,29 @@ fn a_match_rule_continues_the_most_similar_one_with_its_query_even_if_that_has_j
         assert_eq!(offset_of(&match_rule(name, interval, now, &[&pager], &removed)), offset, "{name} {interval}");
     }
     assert_eq!(offset_of(&match_rule("A", "1s", 20, &[&digest, &pager], &none)), 2);
+}
+
+#[test]
+fn a_match_rule_stands_for_all_that_are_equally_likely_and_a_copy_only_until_it_is_edited() {
+    let none = RemovedRules::default();
+    let [digest, pager] = [("1h", 1), ("1s", 2)].map(|(interval, now)| match_rule("A", interval, now, &[], &none));
+    assert_eq!(offset_of(&match_rule("A", "2h", 20, &[&pager, &digest], &none)), 1);
+    let (mut copy, removed) = (match_rule("A", "1h", 5, &[&digest], &none), none.with(&left_by(&digest, 0, 10), 10));
+    copy.origins[0].offsets = Some(vec![6]);
+    assert_eq!(offset_of(&match_rule("A", "1h", 20, &[&copy], &removed)), 6);
+    copy.group.spec.interval = Duration::from_secs(1);
+    assert_eq!(offset_of(&match_rule("A", "1h", 20, &[&copy], &removed)), 1);
+}
+
+#[test]
+fn a_match_rule_knows_for_hours_when_one_of_its_name_has_notified() {
+    let old = Rule::all_of(&match_rule("A", "1h", 1, &[], &RemovedRules::default())).unwrap().remove(0);
+    let state = RuleState { notified_at: 5, ..RuleState::new(old.identity.clone()) };
+    let removed = RemovedRules::default().with(&[Predecessor::of(&old, Some(&state), 0, 10)], 10);
+    for (name, minutes, notified_at) in [("A", 60, Some(5)), ("B", 60, None), ("A", 300, None)] {
+        let new = match_rule(name, "1h", minutes * MINUTE, &[], &removed);
+        assert_eq!((new.origins[0].notified_at, offset_of(&new)), (notified_at, minutes * MINUTE));
+    }
 }
 
 #[test]

@@ -194,7 +194,7 @@ impl Delivery {
         let Some(state) = self.state()? else { return Ok(None) };
         let Some(mut message) = Message::next(&state, &self.destination, receiver.kind) else { return Ok(None) };
         if receiver.kind == ReceiverKind::Alertmanager {
-            self.leave_to_successors(&state.rule, &mut message).await?;
+            self.leave_to_successors(&state.rule, name, &mut message).await?;
         }
         let sequence = message.sequence;
         if message.alerts.is_empty() {
@@ -227,14 +227,23 @@ impl Delivery {
         Ok(Some(Attempt { sequence, outcome }))
     }
 
-    /// Alertmanager knows an alert only by its labels, so a deleted rule must not resolve one that another rule of its name has.
-    async fn leave_to_successors(&self, rule: &RuleIdentity, message: &mut Message) -> Result<(), RuleFailure> {
+    /// Alertmanager knows an alert only by its labels, so a deleted rule must not resolve one that another rule of its name sends there.
+    async fn leave_to_successors(
+        &self,
+        rule: &RuleIdentity,
+        receiver: &str,
+        message: &mut Message,
+    ) -> Result<(), RuleFailure> {
         let table = self.term.alerts.table(&self.term.catalogue()).await?;
         if table.rules.contains_key(&rule.id) {
             return Ok(());
         }
-        let others = table.rules.values().map(|other| &other.identity);
-        for other in others.filter(|other| (&other.tenant, &other.name) == (&rule.tenant, &rule.name)) {
+        let config = self.term.alerts.context.config();
+        let is_alike = |other: &&RuleIdentity| {
+            (&other.tenant, &other.name) == (&rule.tenant, &rule.name)
+                && config.cluster.alerts.selected(&other.tenant, &other.receivers).contains(&receiver)
+        };
+        for other in table.rules.values().map(|other| &other.identity).filter(is_alike) {
             let state = self.term.state(other)?;
             let firing = BTreeSet::from_iter(state.firing().map(|alert| &alert.labels));
             message.alerts.retain(|(alert, _)| !firing.contains(&alert.labels));

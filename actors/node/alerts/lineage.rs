@@ -24,11 +24,14 @@ impl AlertsHandle {
         let (tenant, now) = (&group.tenant, self.now());
         let rules = new.into_iter().flat_map(|new| new.group.spec.rules.iter().zip(&new.origins));
         let added = rules.filter(|(_, origin)| !table.rules.contains_key(&origin.id));
-        let queries = BTreeSet::from_iter(added.map(|(rule, _)| Likeness::of(group, rule).query));
+        let added = added.map(|(rule, _)| Likeness::of(group, rule));
+        let (queries, names): (BTreeSet<_>, BTreeSet<_>) = added.map(|it| (it.query, it.name)).unzip();
         let old = table.groups.get(&group.key()).into_iter().flat_map(|old| old.rules.iter());
         let removed = Vec::from_iter(old.filter(|rule| new.is_none_or(|new| !new.has_rule(&rule.identity.id))));
         let is_other = |rule: &&Arc<Rule>| {
-            queries.contains(&rule.likeness.query) && removed.iter().all(|removed| !Arc::ptr_eq(removed, rule))
+            (queries.contains(&rule.likeness.query)
+                || rule.is_match_rule() && rule.identity.tenant == *tenant && names.contains(&rule.likeness.name))
+                && removed.iter().all(|removed| !Arc::ptr_eq(removed, rule))
         };
         let others = Vec::from_iter(table.rules.values().filter(is_other));
 
@@ -49,7 +52,7 @@ impl AlertsHandle {
         };
         let mut earlier = Vec::new();
         for (name, ..) in catalogue.list::<RemovedRules>(&tenant_prefix(tenant)).filter(|_| !queries.is_empty()) {
-            earlier.extend(catalogue.get::<RemovedRules>(name)?.into_iter().flat_map(|it| it.value.recent(now)));
+            earlier.extend(catalogue.get::<RemovedRules>(name)?.into_iter().flat_map(|it| it.value.needed(now)));
         }
         Ok(Predecessors {
             removed: removed.iter().map(describe).collect::<Result<_, _>>()?,
@@ -82,7 +85,7 @@ impl AlertsHandle {
     pub(super) async fn forget_removed(&self, catalogue: &Catalogue) -> Result<(), CatalogueError> {
         for stored in catalogue.all::<RemovedRules>()? {
             let remove = stored.remove();
-            if stored.value.recent(self.now()).next().is_none() {
+            if stored.value.needed(self.now()).next().is_none() {
                 change_catalogue(&self.context, remove).await?;
             }
         }

@@ -97,7 +97,8 @@ async fn follow(
         }
         let (now, failing) = (term.alerts.now(), state.alerts.iter().filter(|alert| alert.is_failure()).cloned());
         let evaluated = if is_due {
-            let transitions = batch.transitions(rule, state.notified_at, now, &term.alerts.external());
+            let notified_at = state.notified_at.max(rule.origin.notified_at.unwrap_or(0));
+            let transitions = batch.transitions(rule, notified_at, now, &term.alerts.external());
             let alerts = transitions.iter().map(|transition| transition.alert.clone()).chain(failing).collect();
             Evaluated { at: now, alerts, offsets: Some(batch.offsets.clone()), transitions }
         } else if is_checkpoint {
