@@ -39,6 +39,9 @@ use crate::runtime::supervision::{lock_unpoisoned, spawn_for_request};
 /// Finished partitions are forgotten once a connection has this many, or twice as many as were busy the last time.
 const PARTITIONS_KEPT_MIN: usize = 256;
 
+/// The number of variants of [`TopicFormat`].
+const FORMATS: usize = 3;
+
 const EXPIRED: &str =
     "the batch has waited beyond the producer's timeout, and is not stored; the tenant may be over its rate limit";
 
@@ -88,6 +91,8 @@ impl RetryOrder {
 struct QueuedBatch {
     batch: KafkaBatch,
     messages: Bytes,
+    /// The number of formats that its first attempt has turned out not to have had.
+    formats_tried: usize,
     previous: Option<oneshot::Receiver<()>>,
     _decided: oneshot::Sender<()>,
 }
@@ -165,7 +170,7 @@ impl Producer {
         }
         let (_decided, latest) = oneshot::channel();
         let previous = self.latest.insert((Arc::clone(&batch.topic), shard), latest);
-        Ok(QueuedBatch { batch, messages, previous, _decided })
+        Ok(QueuedBatch { batch, messages, formats_tried: 0, previous, _decided })
     }
 }
 
@@ -182,7 +187,7 @@ impl Shared {
             format.inspect_err(|refusal| self.refused_unread(&queued.batch.topic, refusal, can_retry))?;
         let mut result = IngestResult::empty(IngestStatus::Unavailable(EXPIRED));
         while Instant::now() < deadline || !can_retry {
-            result = self.submit(&queued).await;
+            result = self.submit(&mut queued).await;
             let Some(delay) = retry_delay(&result.status).filter(|delay| Instant::now() + *delay < deadline) else {
                 break;
             };
@@ -206,23 +211,28 @@ impl Shared {
         outcome.map(|first| base.unwrap_or_default().of_message(first))
     }
 
-    /// A conflict means that the topic had another format at the batch's first attempt. The retry completes that.
-    async fn submit(&self, QueuedBatch { batch, messages, .. }: &QueuedBatch) -> IngestResult {
-        let result = self.submit_once(batch.clone(), messages).await;
-        let formats = [TopicFormat::Raw, TopicFormat::Otlp, TopicFormat::Beats];
-        let is_conflict = matches!(result.status, IngestStatus::Conflict);
-        for format in formats.into_iter().filter(|format| is_conflict && *format != batch.format) {
-            let earlier = self.submit_once(KafkaBatch { format, ..batch.clone() }, messages).await;
-            if earlier.first_offset.is_some() || retry_delay(&earlier.status).is_some() {
-                return earlier;
+    /// A conflict means that the topic had another format at the batch's first attempt. The retry finds that, and completes the batch in it.
+    async fn submit(&self, queued: &mut QueuedBatch) -> IngestResult {
+        loop {
+            let result = self.submit_once(queued).await;
+            let is_unreadable = matches!(&result.status, IngestStatus::Malformed(it) if it.class() == ErrorClass::Refuse)
+                || !result.refusals.is_empty() && queued.batch.header.count > 1;
+            let is_wrong = matches!(result.status, IngestStatus::Conflict) || queued.formats_tried > 0 && is_unreadable;
+            queued.formats_tried += usize::from(is_wrong);
+            if !is_wrong || queued.formats_tried >= FORMATS {
+                return result;
             }
+            queued.batch.format = match queued.batch.format {
+                TopicFormat::Raw => TopicFormat::Otlp,
+                TopicFormat::Otlp => TopicFormat::Beats,
+                TopicFormat::Beats => TopicFormat::Raw,
+            };
         }
-        result
     }
 
-    async fn submit_once(&self, batch: KafkaBatch, messages: &Bytes) -> IngestResult {
+    async fn submit_once(&self, QueuedBatch { batch, messages, .. }: &QueuedBatch) -> IngestResult {
         let admission = &self.port.service.ingest_handler().admission;
-        let content = SubmissionContent::Kafka { tenant: Arc::clone(&self.tenant), batch };
+        let content = SubmissionContent::Kafka { tenant: Arc::clone(&self.tenant), batch: batch.clone() };
         // The frame holds the memory of the messages.
         match admission.admit(Some(&self.tenant), 0) {
             Ok(reservation) => admission.submit(content, messages.clone(), reservation).await,

@@ -32,13 +32,20 @@ pub const TOPIC_LABEL: &str = "kafka_topic";
 pub struct DecodedBatch {
     pub request: DecodedRequest,
     /// A hash of the keys, values and headers. It leaves out the timestamps, which some producers renew in a retry.
-    /// It differs by format, because the batch then has other parts.
     pub content_hash: u64,
 }
 
 /// Returns the size of the largest line that a message can have. Older nodes would take a block with a larger one for corrupt.
 pub fn line_bytes_max(version: ClusterVersion) -> usize {
     if version < ClusterVersion::RECOVERY { LINE_BYTES_MAX } else { KAFKA_LINE_BYTES_MAX }
+}
+
+/// Returns true if a raw message needs [`ClusterVersion::RECOVERY`]. A binary one is stored as Latin-1.
+fn was_too_large(message: &Message<'_>) -> bool {
+    let value = message.value.unwrap_or_default();
+    let as_latin1 = || value.len() + value.iter().filter(|byte| !byte.is_ascii()).count();
+    value.len() > LINE_BYTES_MAX
+        || value.len() > LINE_BYTES_MAX / 2 && str::from_utf8(value).is_err() && as_latin1() > LINE_BYTES_MAX
 }
 
 /// Decompresses and decodes the messages that follow `header`. Reserves memory through `reserve` before allocating it.
@@ -55,11 +62,16 @@ pub fn decode(
     }
     let messages = header.compression.decompress(messages, reserve)?;
     let mut reader = MessageReader::new(header, &messages)?;
+    // Before the upgrade, a single message that is too large is stored as an empty part. Its retry must not be taken for that.
+    let hash = |message: &Message<'_>, content, earlier| {
+        let is_new = header.count == 1 && version >= ClusterVersion::RECOVERY && was_too_large(message);
+        xxh3_64_with_seed(content, earlier + u64::from(is_new))
+    };
     if format != TopicFormat::Raw {
         let (mut unread, mut content_hash) = (0..header.count, 0);
         let mut next = || {
             let (message, content) = reader.next()?;
-            content_hash = xxh3_64_with_seed(content, content_hash);
+            content_hash = hash(&message, content, content_hash);
             Ok(messages.slice_ref(message.value.unwrap_or_default()))
         };
         let request = payload::decode(topic, format, bounds, || unread.next().map(|_| next()).transpose())?;
@@ -78,7 +90,7 @@ pub fn decode(
     for number in 1..=header.count as usize {
         let (message, content) = reader.next()?;
         if header.producer.is_some() {
-            content_hash = xxh3_64_with_seed(content, content_hash);
+            content_hash = hash(&message, content, content_hash);
         }
         let time = message.timestamp.checked_mul(1_000_000).filter(|time| *time >= 0 && bounds.contains(*time));
         let (line, fields) = builder.build(&message, time.is_none(), reserve)?;

@@ -78,6 +78,18 @@ fn headers_that_differ_only_beyond_ascii_keep_their_spelling_at_the_cost_of_numb
 }
 
 #[test]
+fn a_message_has_another_hash_after_the_upgrade_exactly_if_it_was_rejected_before() {
+    let max = LINE_BYTES_MAX;
+    for (byte, length) in [(b'a', max), (b'a', max + 1), (0xff, max / 2), (0xff, max / 2 + 1)] {
+        let value = vec![byte; length];
+        let (header, messages) = BatchHeader::read(&batch(&[Message { value: Some(&value), ..text("") }])).unwrap();
+        let [before, after] = [ClusterVersion::KAFKA, ClusterVersion::RECOVERY]
+            .map(|version| decode(ORDERS, &header, messages.clone(), &BOUNDS, version, &mut |_| true).unwrap());
+        assert_eq!(before.content_hash != after.content_hash, before.request.accepted == 0, "{length} times {byte}");
+    }
+}
+
+#[test]
 fn a_retry_with_other_timestamps_has_the_same_hash_and_cost() {
     let (first, retry) = (text("a"), Message { timestamp: i64::MIN, ..text("a") });
     assert_eq!(decoded(&[first]).content_hash, decoded(&[retry]).content_hash);
