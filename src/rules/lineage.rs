@@ -4,6 +4,7 @@
 //! The node that stores a group decides this once, and puts the result into the rule's origin, so every evaluator does the same.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use millpond_base::limits;
 use millpond_base::time::nanos;
@@ -33,33 +34,21 @@ impl Lineage {
 /// Hashes by which a successor recognizes a rule. Several may have one query, such as a pager and a daily digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Likeness {
-    /// With the tenant and the selector.
+    /// With the tenant and the selector, and without white space.
     pub query: u64,
     /// Of all that decides when it notifies whom.
     settings: u64,
-    pub name: u64,
+    name: u64,
 }
 
 impl Likeness {
     pub fn of(OwnedGroup { tenant, selector, spec: group, .. }: &OwnedGroup, rule: &RuleSpec) -> Self {
         let of_group = (group.effective_interval(), group.query_offset, &group.labels, &group.receivers);
         let settings = (of_group, rule.pending_for, &rule.by, &rule.labels, &rule.receivers);
-        let [query, settings] =
-            [serialize(&(tenant, selector, &rule.query)), serialize(&settings)].map(|it| xxh3_64(&it));
+        let query = rule.query.replace(char::is_whitespace, "");
+        let [query, settings] = [serialize(&(tenant, selector, query)), serialize(&settings)].map(|it| xxh3_64(&it));
         Self { query, settings, name: xxh3_64(rule.name.as_bytes()) }
     }
-
-    fn resembles(self, other: Self) -> bool {
-        self.name == other.name || self.settings == other.settings
-    }
-}
-
-/// The rule whose place another has taken, so that no third one makes up for the same time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Succession {
-    id: u64,
-    /// Set if it still existed. The new rule then stands for it only while their settings are equal.
-    is_copy: bool,
 }
 
 /// What a rule leaves to a successor.
@@ -68,7 +57,7 @@ pub struct Predecessor {
     /// A hash of the rule's id.
     id: u64,
     likeness: Likeness,
-    succeeds: Option<Succession>,
+    succeeds: Option<u64>,
     lineage: Lineage,
     /// Where a match rule has last notified.
     offsets: Option<Vec<u64>>,
@@ -95,14 +84,9 @@ impl Predecessor {
             succeeds: origin.succeeds,
             lineage: Lineage { first, ..origin.lineage() },
             offsets: state.and_then(|state| state.offsets.clone()).or_else(|| origin.offsets.clone()),
-            notified_at: state.filter(|_| rule.is_match_rule()).map(|state| state.notified_at).max(origin.notified_at),
+            notified_at: state.filter(|_| rule.is_match_rule()).map(|state| state.notified_at),
             at: now,
         }
-    }
-
-    fn has_replaced(&self, other: &Self) -> bool {
-        self.succeeds
-            .is_some_and(|it| it.id == other.id && (!it.is_copy || self.likeness.settings == other.likeness.settings))
     }
 
     fn is_needed(&self, now: i64) -> bool {
@@ -148,6 +132,11 @@ impl RemovedRules {
         Self { rules: removed.iter().cloned().chain(earlier).take(2 * limits::RULES_PER_GROUP_MAX).collect() }
     }
 
+    /// Returns when a match rule with this one's name has last notified.
+    pub fn notified_at(&self, namesake: Likeness) -> Option<i64> {
+        self.rules.iter().filter(|it| it.likeness.name == namesake.name).filter_map(|it| it.notified_at).max()
+    }
+
     pub fn needed(self, now: i64) -> impl Iterator<Item = Predecessor> {
         self.rules.into_iter().filter(move |rule| rule.is_needed(now))
     }
@@ -165,36 +154,33 @@ pub struct Predecessors {
 }
 
 impl Predecessors {
-    /// Returns the rules with this query that a new one most likely stands for, each with whether it has gone. Of equally similar ones,
+    /// Returns the rules with this query that a new one most likely stands for. Of equally similar ones,
     /// that is the last to have gone. In doubt it stands for several, and repeats rather than skips.
-    fn of(&self, new: Likeness, now: i64) -> Vec<(&Predecessor, bool)> {
+    fn of(&self, new: Likeness, now: i64) -> Vec<&Predecessor> {
         let gone = self.removed.iter().chain(self.earlier.iter().filter(|it| it.is_recent(now))).map(|it| (it, true));
         let all = gone.chain(self.others.iter().map(|it| (it, false))).filter(|(it, _)| it.likeness.query == new.query);
-        // An unrelated match rule that stays notifies of its matches itself.
-        let is_candidate = |(it, is_gone): &(&Predecessor, bool)| {
+        let mut candidates = Vec::from_iter(all);
+        // A successor with other settings may notify other receivers.
+        let replaced = candidates.iter().filter_map(|(it, _)| Some((it.succeeds?, it.likeness.settings)));
+        let replaced = BTreeSet::from_iter(replaced);
+        candidates.retain(|(it, is_gone)| {
             if *is_gone {
-                all.clone().all(|(other, _)| !other.has_replaced(it))
+                !replaced.contains(&(it.id, it.likeness.settings))
             } else {
-                it.offsets.is_none() || it.likeness.resembles(new)
+                // An unrelated match rule that stays notifies of its matches itself.
+                it.offsets.is_none() || it.likeness.name == new.name || it.likeness.settings == new.settings
             }
-        };
+        });
         let rank = |(it, is_gone): &(&Predecessor, bool)| {
             (it.likeness.settings != new.settings, it.likeness.name != new.name, !is_gone, Reverse(it.at))
         };
-        let candidates = Vec::from_iter(all.clone().filter(is_candidate));
         let best = candidates.iter().map(rank).min();
-        candidates.into_iter().filter(|it| Some(rank(it)) == best).collect()
-    }
-
-    /// Returns when a match rule of this name has last notified.
-    fn notified_at(&self, new: Likeness) -> Option<i64> {
-        let all = self.removed.iter().chain(&self.others).chain(&self.earlier);
-        all.filter(|it| it.likeness.name == new.name).filter_map(|it| it.notified_at).max()
+        candidates.into_iter().filter(|it| Some(rank(it)) == best).map(|(it, _)| it).collect()
     }
 }
 
 impl StoredGroup {
-    /// Links the rules that `old` lacks to their predecessors: one with their query, and for a metric rule all that it replaces.
+    /// Links the rules that `old` lacks to their predecessors: those with their query, and for a metric rule all that it replaces.
     pub fn take_over(&mut self, old: Option<&Self>, predecessors: &Predecessors) {
         let OwnedGroup { selector, spec, .. } = &self.group;
         let old = old.filter(|old| old.group.selector == *selector);
@@ -206,16 +192,10 @@ impl StoredGroup {
             if kept.iter().all(|(_, it)| it.id != origin.id) {
                 let (is_metric, likeness) = (origin.offsets.is_none(), Likeness::of(&self.group, rule));
                 let moved = predecessors.of(likeness, origin.since);
-                for predecessor in replaced.clone().filter(|_| is_metric).chain(moved.iter().map(|(it, _)| *it)) {
+                for predecessor in replaced.clone().filter(|_| is_metric).chain(moved.iter().copied()) {
                     predecessor.leave_to(origin);
                 }
-                origin.succeeds = match moved[..] {
-                    [(it, is_gone)] if it.likeness.resembles(likeness) => {
-                        Some(Succession { id: it.id, is_copy: !is_gone })
-                    }
-                    _ => None,
-                };
-                origin.notified_at = predecessors.notified_at(likeness).filter(|_| !is_metric);
+                origin.succeeds = if let [only] = moved[..] { Some(only.id) } else { None };
                 let same =
                     removed.iter().position(|(it, _)| rule.is_recording && it.is_recording && it.name == rule.name);
                 let Some((_, replaced)) = same.map(|at| removed.remove(at)) else { continue };

@@ -92,6 +92,14 @@ impl RuleState {
         }
     }
 
+    /// Follows an edit of the rule. Other receivers do not know of its firing alerts, so they are due for a reminder.
+    pub fn set_rule(&mut self, rule: RuleIdentity) {
+        if rule.receivers != self.rule.receivers && self.firing().next().is_some() {
+            self.notified_at = 0;
+        }
+        self.rule = rule;
+    }
+
     /// Returns the firing alerts of a metric rule.
     pub fn firing(&self) -> impl Iterator<Item = &Alert> {
         self.alerts.iter().filter(|alert| alert.fired_at.is_some() && alert.matched.is_none())

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use crate::lineage::{Lineage, Succession};
+use crate::lineage::Lineage;
 use crate::silence::Silence;
 use crate::spec::{GroupSpec, RuleSpec};
 
@@ -50,11 +50,9 @@ pub struct RuleOrigin {
     /// Set if the rule has predecessors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherited: Option<Lineage>,
+    /// A hash of the id of the one whose place it has taken, so that no third rule makes up for the same time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub succeeds: Option<Succession>,
-    /// When an earlier match rule of its name has last notified. Alertmanager cannot tell the two apart.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub notified_at: Option<i64>,
+    pub succeeds: Option<u64>,
 }
 
 impl RuleOrigin {
@@ -182,18 +180,28 @@ impl StoredGroup {
             old.into_iter().flat_map(|old| old.group.spec.rules.iter().zip(&old.origins)).collect();
         // A user silences a name.
         let silences = Vec::from_iter(earlier.iter().filter_map(|(rule, origin)| Some((&rule.name, origin.silence?))));
-        let mut take = |rule: &RuleSpec, is_match: bool, compares_labels: bool| {
+        let mut take = |rule: &RuleSpec, is_match: bool, is_alike: fn(&RuleSpec, &RuleSpec) -> bool| {
             let is_same = |(old, origin): &(&RuleSpec, &RuleOrigin)| {
                 (&old.name, old.is_recording, origin.offsets.is_some()) == (&rule.name, rule.is_recording, is_match)
-                    && (!compares_labels || old.labels == rule.labels)
+                    && is_alike(old, rule)
             };
             earlier.iter().position(is_same).map(|at| earlier.remove(at).1.clone())
         };
         let rules = || group.spec.rules.iter().zip(&offsets);
-        let kept: Vec<_> = rules().map(|(rule, offsets)| take(rule, offsets.is_some(), true)).collect();
+        // Several rules may have one name and the same labels.
+        let passes: [fn(&RuleSpec, &RuleSpec) -> bool; 2] =
+            [|old, new| old.labels == new.labels && old.query == new.query, |old, new| old.labels == new.labels];
+        let mut kept = vec![None; offsets.len()];
+        for is_alike in passes {
+            for ((rule, offsets), kept) in rules().zip(&mut kept).filter(|(_, kept)| kept.is_none()) {
+                *kept = take(rule, offsets.is_some(), is_alike);
+            }
+        }
         let key = group.key();
         let origins = rules().zip(kept).enumerate().map(|(at, ((rule, offsets), kept))| {
-            kept.or_else(|| offsets.as_ref().and_then(|_| take(rule, true, false))).unwrap_or_else(|| {
+            let relabelled =
+                || take(rule, true, |old, new| old.query == new.query).or_else(|| take(rule, true, |_, _| true));
+            kept.or_else(|| offsets.is_some().then(relabelled)?).unwrap_or_else(|| {
                 let id = format!(
                     "{}{:016x}",
                     tenant_prefix(&group.tenant),
@@ -209,7 +217,6 @@ impl StoredGroup {
                     first_offset: None,
                     inherited: None,
                     succeeds: None,
-                    notified_at: None,
                 }
             })
         });

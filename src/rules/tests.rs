@@ -557,14 +557,21 @@ fn a_match_rule_stands_for_all_that_are_equally_likely_and_a_copy_only_until_it_
 }
 
 #[test]
-fn a_match_rule_knows_for_hours_when_one_of_its_name_has_notified() {
-    let old = Rule::all_of(&match_rule("A", "1h", 1, &[], &RemovedRules::default())).unwrap().remove(0);
-    let state = RuleState { notified_at: 5, ..RuleState::new(old.identity.clone()) };
-    let removed = RemovedRules::default().with(&[Predecessor::of(&old, Some(&state), 0, 10)], 10);
+fn the_last_notification_of_a_removed_match_rule_is_known_for_hours() {
+    let rule = |name| Rule::all_of(&match_rule(name, "1h", 1, &[], &RemovedRules::default())).unwrap().remove(0);
+    let state = RuleState { notified_at: 5, ..RuleState::new(rule("A").identity) };
+    let removed = RemovedRules::default().with(&[Predecessor::of(&rule("A"), Some(&state), 0, 10)], 10);
     for (name, minutes, notified_at) in [("A", 60, Some(5)), ("B", 60, None), ("A", 300, None)] {
-        let new = match_rule(name, "1h", minutes * MINUTE, &[], &removed);
-        assert_eq!((new.origins[0].notified_at, offset_of(&new)), (notified_at, minutes * MINUTE));
+        assert_eq!(removed.clone().with(&[], minutes * MINUTE).notified_at(rule(name).likeness), notified_at);
+        assert_eq!(offset_of(&match_rule(name, "1h", minutes * MINUTE, &[], &removed)), minutes * MINUTE);
     }
+}
+
+#[test]
+fn rules_of_one_name_keep_their_own_positions_when_they_are_reordered() {
+    let rules = [("A", r#"{a="1"}"#), ("A", r#"{a="2"}"#)];
+    let old = group_with(None, 1, &rules);
+    assert_eq!(group_with(Some(&old), 2, &[rules[1], rules[0]]).origins, [1, 0].map(|at| old.origins[at].clone()));
 }
 
 #[test]

@@ -202,3 +202,13 @@ async fn a_silenced_rule_reports_only_the_end_of_earlier_alerts_and_afterwards_t
     world.run(&["rules", "silence", "tests", "g", "Late", "--end", "--node", &node]).await;
     receivers.wait_for("hook", |all| statuses(all, "Late") == ["firing"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_receiver_of_a_rule_learns_of_its_firing_alert() {
+    let receivers = Receivers::start().await;
+    let world = single_node(&(receivers.table("old", "webhook") + &receivers.table("new", "webhook"))).await;
+    for name in ["old", "new"] {
+        world.put_group(1, &group("g", &[json!({"alert": "Down", "expr": "vector(1)", "receivers": [name]})])).await;
+        receivers.wait_for_text(name, "Down").await;
+    }
+}

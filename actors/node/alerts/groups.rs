@@ -200,15 +200,19 @@ impl AlertsHandle {
                     GroupError::Unavailable(format!("a new match rule needs every shard: {error}"))
                 })?);
         }
-        let predecessors = self.predecessors(known, group, Some(&new)).await?;
-        new.take_over(old, &predecessors);
+        let (predecessors, old) = (self.predecessors(known, group, Some(&new)).await?, old.cloned());
+        let take_over = move || {
+            new.take_over(old.as_ref(), &predecessors);
+            (new, predecessors.removed)
+        };
+        let (new, removed) = self.compute(&group.tenant, take_over).await?;
         // A backup holds the group as YAML, which a restore must be able to read.
         if !stored::fits(&new) || group.spec.to_yaml().len() > limits::RULE_GROUP_BYTES_MAX {
             return Err(GroupError::Invalid(
                 "the group is too large to store; split it into several groups".to_owned(),
             ));
         }
-        Ok((new, predecessors.removed))
+        Ok((new, removed))
     }
 
     fn check_receivers(

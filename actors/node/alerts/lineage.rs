@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use millpond_core::cluster::{Catalogue, ClusterState};
 use millpond_core::rules::lineage::{Likeness, Predecessor, Predecessors, RemovedRules};
-use millpond_core::rules::rule::Rule;
+use millpond_core::rules::rule::{Rule, RuleIdentity};
 use millpond_core::rules::state::RuleState;
 use millpond_core::rules::stored::{Checkpoint, OwnedGroup, StoredGroup, tenant_prefix};
 
-use super::AlertsHandle;
 use super::table::RuleTable;
+use super::{AlertsHandle, RuleFailure};
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
 
 impl AlertsHandle {
@@ -24,14 +24,11 @@ impl AlertsHandle {
         let (tenant, now) = (&group.tenant, self.now());
         let rules = new.into_iter().flat_map(|new| new.group.spec.rules.iter().zip(&new.origins));
         let added = rules.filter(|(_, origin)| !table.rules.contains_key(&origin.id));
-        let added = added.map(|(rule, _)| Likeness::of(group, rule));
-        let (queries, names): (BTreeSet<_>, BTreeSet<_>) = added.map(|it| (it.query, it.name)).unzip();
+        let queries = BTreeSet::from_iter(added.map(|(rule, _)| Likeness::of(group, rule).query));
         let old = table.groups.get(&group.key()).into_iter().flat_map(|old| old.rules.iter());
         let removed = Vec::from_iter(old.filter(|rule| new.is_none_or(|new| !new.has_rule(&rule.identity.id))));
         let is_other = |rule: &&Arc<Rule>| {
-            (queries.contains(&rule.likeness.query)
-                || rule.is_match_rule() && rule.identity.tenant == *tenant && names.contains(&rule.likeness.name))
-                && removed.iter().all(|removed| !Arc::ptr_eq(removed, rule))
+            queries.contains(&rule.likeness.query) && removed.iter().all(|removed| !Arc::ptr_eq(removed, rule))
         };
         let others = Vec::from_iter(table.rules.values().filter(is_other));
 
@@ -79,6 +76,26 @@ impl AlertsHandle {
             }
             outcome => outcome.map(drop),
         }
+    }
+
+    /// Returns when a match rule with this one's name has last notified, even a removed one. Alertmanager cannot tell them apart.
+    pub(super) async fn notified_at(&self, catalogue: &Catalogue, rule: &Rule) -> Result<i64, RuleFailure> {
+        let (table, RuleIdentity { tenant, name, .. }) = (self.table(catalogue).await?, &rule.identity);
+        let is_namesake =
+            |it: &&Arc<Rule>| it.is_match_rule() && (&it.identity.tenant, &it.spec.name) == (tenant, name);
+        let ids = Vec::from_iter(table.rules.values().filter(is_namesake).map(|it| it.identity.id.clone()));
+        let (catalogue, prefix, likeness) = (catalogue.clone(), tenant_prefix(tenant), rule.likeness);
+        let find = move || {
+            let mut last = None;
+            for id in ids {
+                last = last.max(catalogue.get::<RuleState>(&id)?.map(|state| state.value.notified_at));
+            }
+            for (name, ..) in catalogue.list::<RemovedRules>(&prefix) {
+                last = last.max(catalogue.get::<RemovedRules>(name)?.and_then(|it| it.value.notified_at(likeness)));
+            }
+            Ok(last.unwrap_or(0))
+        };
+        self.compute(tenant, find).await?
     }
 
     /// Removes the records that no successor can use any more.

@@ -71,6 +71,9 @@ async fn follow(
         if (is_due || is_checkpoint) && !std::mem::replace(&mut has_turn, true) {
             term.pace(&rule.identity, batch.label_bytes()).await;
         }
+        let is_quiet = is_due && now - state.notified_at >= nanos(limits::ALERT_REMINDER_EVERY);
+        let notified_at =
+            if is_quiet { term.alerts.notified_at(&term.catalogue(), rule).await? } else { state.notified_at };
         let earlier = std::mem::replace(&mut deletes, term.alerts.deletes_of(&rule.identity.tenant)?);
         if deletes != earlier {
             // The batch may have values of records that are deleted now, or lack those of a request that was cancelled.
@@ -97,7 +100,6 @@ async fn follow(
         }
         let (now, failing) = (term.alerts.now(), state.alerts.iter().filter(|alert| alert.is_failure()).cloned());
         let evaluated = if is_due {
-            let notified_at = state.notified_at.max(rule.origin.notified_at.unwrap_or(0));
             let transitions = batch.transitions(rule, notified_at, now, &term.alerts.external());
             let alerts = transitions.iter().map(|transition| transition.alert.clone()).chain(failing).collect();
             Evaluated { at: now, alerts, offsets: Some(batch.offsets.clone()), transitions }

@@ -11,7 +11,7 @@ use millpond_core::query::QueryError;
 use millpond_core::rules::alerts::{self, Transition, fingerprint};
 use millpond_core::rules::records::{reads_samples, samples_body, samples_key};
 use millpond_core::rules::rule::{Rule, RuleQuery, Sample};
-use millpond_core::rules::state::{Evaluated, RuleState};
+use millpond_core::rules::state::Evaluated;
 use millpond_core::time::nanos;
 use tokio::time::{Instant, sleep};
 
@@ -134,7 +134,8 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool)
 async fn catch_up(term: &Term, rule: &Arc<Rule>, now: i64) -> Result<(), RuleFailure> {
     let _slot =
         if rule.spec.is_recording { None } else { Some(term.evaluation_slots.acquire(&rule.identity.tenant).await) };
-    let (state, id) = (RuleState { rule: rule.identity.clone(), ..term.state(&rule.identity)? }, &rule.identity.id);
+    let (mut state, id) = (term.state(&rule.identity)?, &rule.identity.id);
+    state.set_rule(rule.identity.clone());
     let stored = Some(state.evaluated_at).filter(|at| !term.alerts.is_from_wrong_clock(*at));
     let mut through = progress(term, rule).0.max(stored.unwrap_or(0));
     let mut evaluated = Evaluated { alerts: state.alerts.clone(), ..Evaluated::default() };

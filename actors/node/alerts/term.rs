@@ -153,7 +153,7 @@ impl Term {
                 room(cluster, &own, is_gaining && !has_quotas)?
             };
             let receivers = config.cluster.alerts.selected(&own.tenant, &own.receivers);
-            state.rule = own.clone();
+            state.set_rule(own.clone());
             let dropped = state.record(evaluated, &receivers, room);
             let dropped = dropped.map_err(|error| RuleFailure::Permanent(error.to_string()))?;
             Ok(Vec::from_iter(dropped.into_iter().flat_map(|notification| notification.owed)))
