@@ -11,6 +11,9 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The label that ingest gives every stream.
 pub const SERVICE_LABEL: &str = "service_name";
 
+/// The field that says how to restore a Kafka message. It refers to the other fields by their position.
+pub const KAFKA_ENCODING_FIELD: &str = "kafka_encoding";
+
 /// The ASCII punctuation that is part of a name, as in `size(%)`, rather than between its words.
 const SYMBOLS: &str = "#$%&()*+<=>[]^{|}~";
 const FULL_WIDTH_OFFSET: u32 = '（' as u32 - '(' as u32;

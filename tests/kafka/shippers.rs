@@ -186,6 +186,27 @@ async fn a_waiting_fetch_follows_a_replaced_feed_which_keeps_binary_values() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_feed_keeps_binary_values_whatever_its_query_does_to_the_other_fields() {
+    let (world, listener) = start("", "").await;
+    let (binary, text) = (Some(&b"\xff error \xc3"[..]), Some("é".as_bytes()));
+    let sent = Message { value: binary, headers: &[(b"z", None), (b"raw-id", binary), (b"a", text)], ..message("") };
+    let mut connection = listener.connect().await;
+    connection.produce(TOPIC, 0, &batch(None, &[sent])).await.unwrap().unwrap();
+    for (name, stage) in [("dropped", "drop header_z"), ("kept", "keep header_a, header_raw_id"), ("parsed", "logfmt")]
+    {
+        let query = format!("{{kafka_topic=`{TOPIC}`}} | {stage}");
+        world.run(&["feed", "create", name, &query, "--node", &world.url(1)]).await;
+        let found = consume(&mut connection, name, 0).await.unwrap().remove(0);
+        let header = |name: &[u8]| found.headers.iter().find(|(own, _)| own.starts_with(name)).unwrap().1.as_deref();
+        assert_eq!(
+            [found.value.as_deref(), header(b"header_raw"), header(b"header_a")],
+            [binary, binary, text],
+            "{name}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_beyond_the_quota_is_listed_before_its_first_message() {
     let (world, listener) = start("", "").await;
     world.run(&["tenant", "set", "fake", "--quota-objects", "1", "--node", &world.url(1)]).await;

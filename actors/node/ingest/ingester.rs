@@ -20,7 +20,7 @@ use ractor::RpcReplyPort;
 use tokio::time::Instant;
 
 use super::dispatch::{DispatchClusterView, Effect, Event, IngestDispatcher};
-use super::{IngestResult, IngestStatus, IngestSubmission};
+use super::{IngestResult, IngestStatus, IngestSubmission, SubmissionContent};
 use crate::context::NodeContext;
 use crate::context::messages::ReplicaMessage;
 use crate::context::messages::append::{AppendOutcome, AppendReply};
@@ -191,6 +191,7 @@ impl Ingester {
         self.keep_ticking();
         // A pipeline may be slow, so it never runs inline.
         let is_small = submission.is_small() && submission.pipeline.is_none();
+        let is_counted = matches!(&submission.content, SubmissionContent::Kafka { batch, .. } if batch.is_counted);
         let prepare = move || {
             let mut prepared = prepare(submission, &acceptance, &rules, nonce).map_err(IngestStatus::Malformed)?;
             // Only a majority can tell whose clock is wrong. Once stored, such a record holds back its shard's retention and tiering.
@@ -199,7 +200,7 @@ impl Ingester {
             }
             // A request that stores nothing does not count against the tenant's rate limit.
             let bytes = prepared.raw_bytes();
-            match tenant.map_or(Ok(()), |tenant| node_state.tenants().admit(&tenant, bytes)) {
+            match tenant.filter(|_| !is_counted).map_or(Ok(()), |tenant| node_state.tenants().admit(&tenant, bytes)) {
                 Ok(()) => Ok(prepared),
                 Err(wait) => Err(IngestStatus::Malformed(ProtocolError::RateLimited { seconds: wait.as_secs() + 1 })),
             }

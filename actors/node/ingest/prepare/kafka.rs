@@ -22,7 +22,7 @@ const SEQUENCE_MAX: u32 = i32::MAX.cast_unsigned();
 
 pub(super) fn prepare(
     tenant: Arc<str>,
-    KafkaBatch { topic, format, shard, header, nonce }: &KafkaBatch,
+    KafkaBatch { topic, format, shard, header, nonce, .. }: &KafkaBatch,
     messages: Bytes,
     acceptance: &TimestampBounds,
     rules: &ShardSplitOptions,

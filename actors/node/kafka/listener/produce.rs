@@ -163,7 +163,7 @@ impl Producer {
         }
         let (header, messages) = BatchHeader::read(batch)?;
         let (format, nonce) = (TopicFormat::Raw, context.env.random.next_u64());
-        let batch = KafkaBatch { topic: topic.into(), format, shard, header, nonce };
+        let batch = KafkaBatch { topic: topic.into(), format, shard, header, nonce, is_counted: false };
         if self.latest.len() >= self.prune_at {
             self.latest.retain(|_, decided| decided.try_recv() == Err(oneshot::error::TryRecvError::Empty));
             self.prune_at = PARTITIONS_KEPT_MIN.max(2 * self.latest.len());
@@ -222,6 +222,7 @@ impl Shared {
             if !is_wrong || queued.formats_tried >= FORMATS {
                 return result;
             }
+            queued.batch.is_counted = true;
             queued.batch.format = match queued.batch.format {
                 TopicFormat::Raw => TopicFormat::Otlp,
                 TopicFormat::Otlp => TopicFormat::Beats,

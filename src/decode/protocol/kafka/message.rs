@@ -21,7 +21,8 @@ use std::collections::BTreeSet;
 use std::fmt::{Display, Write as _};
 
 use bytes::Bytes;
-use millpond_base::label::{NUMBER_MARK, Spelling, label_name};
+pub(super) use millpond_base::label::KAFKA_ENCODING_FIELD as ENCODING_FIELD;
+use millpond_base::label::{NUMBER_MARK, Spelling, label_name, sent_name};
 use millpond_base::limits::{KAFKA_LINE_BYTES_MAX, LABEL_NAME_BYTES_MAX};
 use millpond_base::record::{Record, SharedText};
 use millpond_base::routing::{FIELD_BYTES, record_cost};
@@ -31,7 +32,6 @@ use crate::normalize::{DETECTED_LEVEL, HEADER_PREFIX, ORIGINAL_TIMESTAMP, TextPa
 use crate::protocol::{MemoryReservationCallback, ProtocolError};
 
 const KEY_FIELD: &str = "kafka_key";
-pub(super) const ENCODING_FIELD: &str = "kafka_encoding";
 const NULL: &str = "null";
 const BINARY: &str = "binary";
 const BINARY_NAME: &str = "binary-name";
@@ -278,7 +278,8 @@ impl<'a> StoredMessage<'a> {
     }
 }
 
-/// Restores the binary and null values in a feed's message, which has `line` as its value and `fields` as its first headers.
+/// Restores the binary and null values in a feed's message, which has `line` as its value. `fields` are those of the stored record.
+/// The feed's query may have dropped, reordered or changed them.
 pub fn with_sent_bytes<T>(
     message: &Message<'_>,
     line: &str,
@@ -289,12 +290,16 @@ pub fn with_sent_bytes<T>(
         return read(message);
     }
     let (sent, mut headers) = (StoredMessage::new(0, line, fields), message.headers.to_vec());
-    let mut sent_headers = sent.headers.iter();
-    for ((_, value), (name, _)) in headers.iter_mut().zip(fields) {
-        if name == KEY_FIELD {
-            *value = sent.key.as_deref();
-        } else if let Some((_, own)) = header_name(name).and_then(|_| sent_headers.next()) {
-            *value = own.as_deref();
+    let key = fields.iter().find(|(name, _)| name == KEY_FIELD).map(|field| (field, &sent.key));
+    let stored = fields.iter().filter(|(name, _)| header_name(name).is_some());
+    let stored = stored.zip(sent.headers.iter().map(|(_, value)| value)).chain(key);
+    for ((name, text), bytes) in stored.filter(|((_, text), bytes)| bytes.as_deref() != Some(text.as_bytes())) {
+        let name = label_name(sent_name(name));
+        let is_same = |(other, value): &&mut Header<'_>| {
+            *value == Some(text.as_bytes()) && label_name(&String::from_utf8_lossy(other)) == name
+        };
+        if let Some((_, value)) = headers.iter_mut().find(is_same) {
+            *value = bytes.as_deref();
         }
     }
     read(&Message { value: sent.value.as_deref(), headers: &headers, ..*message })
