@@ -71,7 +71,7 @@ fn encode_from(
     let capacity = sizes.try_fold(0, |sum, size| Some(sum + size).filter(|sum| *sum < limit.bytes));
     let mut writer = BatchWriter::new(None, capacity.unwrap_or(limit.bytes));
     let mut page = Page { batches: Vec::new(), messages: 0, sent_through: None, next: found.next };
-    for PartialRecord { stream, offset, timestamp, line, metadata, parsed, stored } in records {
+    for PartialRecord { stream, offset, timestamp, line, metadata, parsed } in records {
         let bytes_max = if limit.is_first && page.messages == 0 { usize::MAX } else { limit.bytes };
         let mut push = |message: &Message<'_>| writer.push(base.of_message(*offset), message, bytes_max);
         let milliseconds = timestamp.div_euclid(1_000_000);
@@ -81,8 +81,7 @@ fn encode_from(
                 metadata.iter().chain(parsed).map(|(name, value)| (sent_name(name).as_bytes(), Some(value.as_bytes()))),
             );
             let (key, value) = (keys.get(*stream as usize).map(String::as_bytes), Some(line.as_bytes()));
-            let stored = if stored.is_empty() { metadata } else { stored };
-            with_sent_bytes(&Message { timestamp: milliseconds, key, value, headers: &headers }, line, stored, push)
+            with_sent_bytes(&Message { timestamp: milliseconds, key, value, headers: &headers }, line, metadata, push)
         } else if let Some(payload) = Payload::of_fields(metadata) {
             let labels = found.streams.get(*stream as usize).map_or(&[][..], |stream| &stream.labels);
             let value = payload.encode(&StoredRecord { timestamp: *timestamp, labels, line, fields: metadata });
@@ -114,15 +113,7 @@ mod tests {
     fn a_page_ends_before_the_first_message_that_does_not_fit_but_a_response_is_never_left_empty() {
         let record = |offset| {
             let (metadata, parsed) = Default::default();
-            PartialRecord {
-                stream: 0,
-                offset,
-                timestamp: 0,
-                line: "x".repeat(100),
-                metadata,
-                parsed,
-                stored: Vec::new(),
-            }
+            PartialRecord { stream: 0, offset, timestamp: 0, line: "x".repeat(100), metadata, parsed }
         };
         let found =
             PartialRecords { records: [3, 9, 1 << 40].map(record).into(), next: 1 << 41, ..PartialRecords::default() };

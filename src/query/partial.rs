@@ -46,9 +46,6 @@ pub struct PartialRecord {
     /// Labels extracted or set by the pipeline, sorted by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub parsed: NameValuePairs,
-    /// For a Kafka message that is read by offset, its metadata before the pipeline, without which its bytes cannot be restored.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub stored: NameValuePairs,
 }
 
 /// The stream of a matching record, with its labels after the pipeline has run.
@@ -412,12 +409,8 @@ impl PartialResult {
         match &self.found {
             PartialData::Records(found) => {
                 let records = found.records.iter();
-                let records = records.map(|record| {
-                    record.line.len()
-                        + set(&record.metadata)
-                        + pairs_bytes(&record.parsed)
-                        + pairs_bytes(&record.stored)
-                });
+                let records =
+                    records.map(|record| record.line.len() + set(&record.metadata) + pairs_bytes(&record.parsed));
                 records.sum::<usize>() + found.streams.iter().map(|stream| set(&stream.labels)).sum::<usize>()
             }
             PartialData::Counts(table) => table.bytes(),

@@ -45,7 +45,7 @@ impl Likeness {
     pub fn of(OwnedGroup { tenant, selector, spec: group, .. }: &OwnedGroup, rule: &RuleSpec) -> Self {
         let of_group = (group.effective_interval(), group.query_offset, &group.labels, &group.receivers);
         let settings = (of_group, rule.pending_for, &rule.by, &rule.labels, &rule.receivers);
-        let query = rule.query.replace(char::is_whitespace, "");
+        let query = String::from_iter(rule.compact_query());
         let [query, settings] = [serialize(&(tenant, selector, query)), serialize(&settings)].map(|it| xxh3_64(&it));
         Self { query, settings, name: xxh3_64(rule.name.as_bytes()) }
     }

@@ -43,6 +43,13 @@ pub struct RuleSpec {
     pub receivers: Vec<String>,
 }
 
+impl RuleSpec {
+    /// Returns the query without white space, by which a reformatted rule is recognized.
+    pub(crate) fn compact_query(&self) -> impl Iterator<Item = char> {
+        self.query.chars().filter(|character| !character.is_whitespace())
+    }
+}
+
 impl GroupSpec {
     /// Returns the time between evaluations, and between the notifications of a match rule.
     pub fn effective_interval(&self) -> Duration {

@@ -180,28 +180,24 @@ impl StoredGroup {
             old.into_iter().flat_map(|old| old.group.spec.rules.iter().zip(&old.origins)).collect();
         // A user silences a name.
         let silences = Vec::from_iter(earlier.iter().filter_map(|(rule, origin)| Some((&rule.name, origin.silence?))));
-        let mut take = |rule: &RuleSpec, is_match: bool, is_alike: fn(&RuleSpec, &RuleSpec) -> bool| {
-            let is_same = |(old, origin): &(&RuleSpec, &RuleOrigin)| {
-                (&old.name, old.is_recording, origin.offsets.is_some()) == (&rule.name, rule.is_recording, is_match)
-                    && is_alike(old, rule)
-            };
-            earlier.iter().position(is_same).map(|at| earlier.remove(at).1.clone())
-        };
         let rules = || group.spec.rules.iter().zip(&offsets);
-        // Several rules may have one name and the same labels.
-        let passes: [fn(&RuleSpec, &RuleSpec) -> bool; 2] =
-            [|old, new| old.labels == new.labels && old.query == new.query, |old, new| old.labels == new.labels];
         let mut kept = vec![None; offsets.len()];
-        for is_alike in passes {
-            for ((rule, offsets), kept) in rules().zip(&mut kept).filter(|(_, kept)| kept.is_none()) {
-                *kept = take(rule, offsets.is_some(), is_alike);
+        // Several rules may have one name, so the closest pairs come first.
+        for (same_labels, same_query) in [(true, true), (false, true), (true, false), (false, false)] {
+            let unpaired = rules().zip(&mut kept).filter(|(_, kept)| kept.is_none());
+            for ((rule, offsets), kept) in unpaired.filter(|((_, offsets), _)| same_labels || offsets.is_some()) {
+                let is_same = |(old, origin): &(&RuleSpec, &RuleOrigin)| {
+                    (&old.name, old.is_recording, origin.offsets.is_some())
+                        == (&rule.name, rule.is_recording, offsets.is_some())
+                        && (!same_labels || old.labels == rule.labels)
+                        && (!same_query || old.compact_query().eq(rule.compact_query()))
+                };
+                *kept = earlier.iter().position(is_same).map(|at| earlier.remove(at).1.clone());
             }
         }
         let key = group.key();
         let origins = rules().zip(kept).enumerate().map(|(at, ((rule, offsets), kept))| {
-            let relabelled =
-                || take(rule, true, |old, new| old.query == new.query).or_else(|| take(rule, true, |_, _| true));
-            kept.or_else(|| offsets.is_some().then(relabelled)?).unwrap_or_else(|| {
+            kept.unwrap_or_else(|| {
                 let id = format!(
                     "{}{:016x}",
                     tenant_prefix(&group.tenant),

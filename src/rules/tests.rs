@@ -572,6 +572,11 @@ fn rules_of_one_name_keep_their_own_positions_when_they_are_reordered() {
     let rules = [("A", r#"{a="1"}"#), ("A", r#"{a="2"}"#)];
     let old = group_with(None, 1, &rules);
     assert_eq!(group_with(Some(&old), 2, &[rules[1], rules[0]]).origins, [1, 0].map(|at| old.origins[at].clone()));
+    let mut promoted = old.group.clone();
+    promoted.spec.rules.remove(0);
+    (promoted.spec.rules[0].query, promoted.spec.rules[0].labels) =
+        (r#"{ a="2" }"#.into(), [("to".into(), "page".into())].into());
+    assert_eq!(StoredGroup::new(promoted, Some(&old), 2, vec![Some(vec![2])]).origins, old.origins[1..]);
 }
 
 #[test]

@@ -143,7 +143,7 @@ async fn a_rule_that_is_renamed_or_deleted_and_added_again_notifies_the_matches_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_match_has_a_batch_label_for_alertmanager_if_another_rule_of_its_name_has_just_notified() {
+async fn a_match_has_a_batch_label_for_alertmanager_if_another_rule_has_its_name_or_has_just_had_it() {
     let (receivers, path) = (Receivers::start().await, "alertmanager/api/v2/alerts");
     let world = single_node(&receivers.table("alertmanager", "alertmanager")).await;
     let put = async |word: &str| world.put_group(1, &group(word, &[json!({"alert": "Crash", "search": word})])).await;
@@ -152,8 +152,9 @@ async fn a_match_has_a_batch_label_for_alertmanager_if_another_rule_of_its_name_
         receivers.wait_for_text(path, word).await.contains("millpond_batch")
     };
     put("panic").await;
+    assert!(!has_label("panic").await);
     put("fatal").await;
-    assert_eq!([has_label("panic").await, has_label("fatal").await], [false, true]);
+    assert!(has_label("fatal").await);
     world.run(&["rules", "delete", "tests", "--node", &world.url(1)]).await;
     put("abort").await;
     assert!(has_label("abort").await);

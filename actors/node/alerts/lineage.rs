@@ -78,18 +78,17 @@ impl AlertsHandle {
         }
     }
 
-    /// Returns when a match rule with this one's name has last notified, even a removed one. Alertmanager cannot tell them apart.
+    /// Returns when another rule with this match rule's name may last have notified, because Alertmanager cannot tell them apart. One that
+    /// still exists may do so at any time.
     pub(super) async fn notified_at(&self, catalogue: &Catalogue, rule: &Rule) -> Result<i64, RuleFailure> {
-        let (table, RuleIdentity { tenant, name, .. }) = (self.table(catalogue).await?, &rule.identity);
-        let is_namesake =
-            |it: &&Arc<Rule>| it.is_match_rule() && (&it.identity.tenant, &it.spec.name) == (tenant, name);
-        let ids = Vec::from_iter(table.rules.values().filter(is_namesake).map(|it| it.identity.id.clone()));
+        let (table, RuleIdentity { id, tenant, name, .. }) = (self.table(catalogue).await?, &rule.identity);
+        let mut others = table.rules.values().map(|other| &other.identity).filter(|other| other.id != *id);
+        if others.any(|other| (&other.tenant, &other.name) == (tenant, name)) {
+            return Ok(self.now());
+        }
         let (catalogue, prefix, likeness) = (catalogue.clone(), tenant_prefix(tenant), rule.likeness);
         let find = move || {
             let mut last = None;
-            for id in ids {
-                last = last.max(catalogue.get::<RuleState>(&id)?.map(|state| state.value.notified_at));
-            }
             for (name, ..) in catalogue.list::<RemovedRules>(&prefix) {
                 last = last.max(catalogue.get::<RemovedRules>(name)?.and_then(|it| it.value.notified_at(likeness)));
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use millpond_base::label::{KAFKA_ENCODING_FIELD, split_number};
+use millpond_base::label::split_number;
 use millpond_base::mutant;
 use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
@@ -72,17 +72,12 @@ struct CollectedRecord {
     line: String,
     metadata: NameValuePairs,
     parsed: NameValuePairs,
-    stored: NameValuePairs,
 }
 
 impl CollectedRecord {
     /// Short fields take several times their encoded size in memory, and the result must fit there too.
     fn bytes(&self) -> usize {
-        RECORD_BYTES
-            + self.line.len()
-            + pairs_bytes(&self.metadata)
-            + pairs_bytes(&self.parsed)
-            + pairs_bytes(&self.stored)
+        RECORD_BYTES + self.line.len() + pairs_bytes(&self.metadata) + pairs_bytes(&self.parsed)
     }
 }
 
@@ -245,16 +240,7 @@ impl RecordCollector {
             let kept = if pipeline.has_only_leading_filters() {
                 let stream = *indexes[at].get_or_insert_with(|| self.index(&rows.streams()[at]));
                 let (line, metadata) = (rows.line(row).to_owned(), owned(metadata));
-                CollectedRecord {
-                    key,
-                    offset,
-                    timestamp,
-                    stream,
-                    line,
-                    metadata,
-                    parsed: Vec::new(),
-                    stored: Vec::new(),
-                }
+                CollectedRecord { key, offset, timestamp, stream, line, metadata, parsed: Vec::new() }
             } else {
                 match control() {
                     ScanControl::Continue => {}
@@ -272,16 +258,13 @@ impl RecordCollector {
                     None => *indexes[at].get_or_insert_with(|| self.index(&rows.streams()[at])),
                     Some(labels) => self.index(&Stream { tenant: rows.streams()[at].tenant.clone(), labels }),
                 };
-                let is_message = self.options.order == RecordOrder::Offset
-                    && metadata.iter().any(|(name, _)| *name == KAFKA_ENCODING_FIELD);
-                let stored = if is_message { owned(metadata.iter().copied()) } else { Vec::new() };
                 let (mut metadata, parsed) =
                     (owned(fields.with_origin(LabelOrigin::Metadata)), owned(fields.with_origin(LabelOrigin::Parsed)));
                 // Only the stored order tells whether 0.2.0 has numbered a field.
                 if metadata.iter().any(|(name, _)| split_number(name).is_some()) {
                     metadata.sort_by_cached_key(|(name, _)| fields.precedence(name));
                 }
-                CollectedRecord { key, offset, timestamp, stream, line: line.into_owned(), metadata, parsed, stored }
+                CollectedRecord { key, offset, timestamp, stream, line: line.into_owned(), metadata, parsed }
             };
             bytes += kept.bytes();
             count += 1;
@@ -347,8 +330,8 @@ impl RecordCollector {
                 found.streams.push(PartialStream { tenant: stream.tenant.to_string(), labels: pairs(&stream.labels) });
                 u32::try_from(found.streams.len() - 1).expect("there are no more streams than records")
             });
-            let CollectedRecord { offset, timestamp, line, metadata, parsed, stored, .. } = kept;
-            found.records.push(PartialRecord { stream, offset, timestamp, line, metadata, parsed, stored });
+            let CollectedRecord { offset, timestamp, line, metadata, parsed, .. } = kept;
+            found.records.push(PartialRecord { stream, offset, timestamp, line, metadata, parsed });
         }
         found
     }

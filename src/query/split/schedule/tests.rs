@@ -113,15 +113,7 @@ fn a_log_query_reads_the_newest_ranges_first_and_drops_those_beyond_its_limit() 
     let (line, metadata, parsed) = Default::default();
     let found = PartialRecords {
         streams: vec![PartialStream { tenant: "t".to_owned(), labels: Vec::new() }],
-        records: vec![PartialRecord {
-            stream: 0,
-            offset: 285,
-            timestamp: 285,
-            line,
-            metadata,
-            parsed,
-            stored: Vec::new(),
-        }],
+        records: vec![PartialRecord { stream: 0, offset: 285, timestamp: 285, line, metadata, parsed }],
         complete: true,
         next: 0,
     };
