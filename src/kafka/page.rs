@@ -8,6 +8,7 @@ use millpond_decode::protocol::kafka::{
     BatchWriter, Header, Message, Payload, StoredMessage, StoredRecord, with_sent_bytes,
 };
 use millpond_query::partial::{PartialRecord, PartialRecords};
+use millpond_query::plan::STORED_PREFIX;
 
 use crate::offset_base::OffsetBase;
 
@@ -76,12 +77,26 @@ fn encode_from(
         let mut push = |message: &Message<'_>| writer.push(base.of_message(*offset), message, bytes_max);
         let milliseconds = timestamp.div_euclid(1_000_000);
         let fits = if let Some(keys) = keys {
+            let stored = parsed
+                .iter()
+                .map_while(|(name, value)| Some((name.strip_prefix(STORED_PREFIX)?.to_owned(), value.clone())));
+            let stored = Vec::from_iter(stored);
             headers.clear();
             headers.extend(
-                metadata.iter().chain(parsed).map(|(name, value)| (sent_name(name).as_bytes(), Some(value.as_bytes()))),
+                metadata
+                    .iter()
+                    .chain(&parsed[stored.len()..])
+                    .map(|(name, value)| (sent_name(name).as_bytes(), Some(value.as_bytes()))),
             );
             let (key, value) = (keys.get(*stream as usize).map(String::as_bytes), Some(line.as_bytes()));
-            with_sent_bytes(&Message { timestamp: milliseconds, key, value, headers: &headers }, line, metadata, push)
+            let sent_line = stored.last().is_none_or(|(name, _)| !name.is_empty()).then_some(line.as_str());
+            let fields = if stored.is_empty() { metadata } else { &stored };
+            with_sent_bytes(
+                &Message { timestamp: milliseconds, key, value, headers: &headers },
+                sent_line,
+                fields,
+                push,
+            )
         } else if let Some(payload) = Payload::of_fields(metadata) {
             let labels = found.streams.get(*stream as usize).map_or(&[][..], |stream| &stream.labels);
             let value = payload.encode(&StoredRecord { timestamp: *timestamp, labels, line, fields: metadata });

@@ -186,23 +186,31 @@ async fn a_waiting_fetch_follows_a_replaced_feed_which_keeps_binary_values() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_feed_keeps_binary_values_whatever_its_query_does_to_the_other_fields() {
-    let (world, listener) = start("", "").await;
+async fn a_feed_keeps_binary_values_on_every_node_whatever_its_query_does_to_the_other_fields() {
+    let mut world = TestCluster::prepare_shards(3, 1, "", "");
+    let listeners = [1, 2, 3].map(|id| world.add_kafka_listener(id));
+    world.start_all().await;
     let (binary, text) = (Some(&b"\xff error \xc3"[..]), Some("é".as_bytes()));
     let sent = Message { value: binary, headers: &[(b"z", None), (b"raw-id", binary), (b"a", text)], ..message("") };
-    let mut connection = listener.connect().await;
-    connection.produce(TOPIC, 0, &batch(None, &[sent])).await.unwrap().unwrap();
-    for (name, stage) in [("dropped", "drop header_z"), ("kept", "keep header_a, header_raw_id"), ("parsed", "logfmt")]
-    {
+    listeners[0].connect().await.produce(TOPIC, 0, &batch(None, &[sent])).await.unwrap().unwrap();
+    let feeds = [
+        ("dropped", "drop header_z", binary, 0),
+        ("kept", "keep header_a, header_raw_id", binary, 0),
+        ("parsed", "logfmt", binary, 1),
+        ("formatted", "line_format `{{.header_a}}`", text, 1),
+    ];
+    for (name, stage, value, nulls) in feeds {
         let query = format!("{{kafka_topic=`{TOPIC}`}} | {stage}");
         world.run(&["feed", "create", name, &query, "--node", &world.url(1)]).await;
-        let found = consume(&mut connection, name, 0).await.unwrap().remove(0);
-        let header = |name: &[u8]| found.headers.iter().find(|(own, _)| own.starts_with(name)).unwrap().1.as_deref();
-        assert_eq!(
-            [found.value.as_deref(), header(b"header_raw"), header(b"header_a")],
-            [binary, binary, text],
-            "{name}"
-        );
+        for listener in &listeners {
+            let found = consume(&mut listener.connect().await, name, 0).await.unwrap().remove(0);
+            let headers = |name: &[u8]| {
+                Vec::from_iter(found.headers.iter().filter(|(own, _)| own.starts_with(name)).map(|it| it.1.as_deref()))
+            };
+            assert_eq!(found.value.as_deref(), value, "{name}");
+            assert_eq!([headers(b"header_raw"), headers(b"header_a")], [[binary], [text]], "{name}");
+            assert_eq!((headers(b"header_z"), headers(b"\0")), (vec![None; nulls], Vec::new()), "{name}");
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use millpond_base::label::split_number;
+use millpond_base::label::{KAFKA_ENCODING_FIELD, split_number};
 use millpond_base::mutant;
 use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
@@ -15,6 +15,7 @@ use super::{ChunkProgress, ScanControl, ScanControlFn};
 use crate::error::QueryError;
 use crate::partial::{NameValuePairs, PartialRecord, PartialRecords, PartialStream, pairs, pairs_bytes};
 use crate::pipeline::{ColumnarPlan, LabelOrigin, LogPipeline, PipelineInput, ProcessedRecord};
+use crate::plan::STORED_PREFIX;
 
 /// A conservative estimate of a record's encoded size, excluding its strings.
 const RECORD_BYTES: usize = 64;
@@ -62,6 +63,8 @@ pub(super) struct CollectOptions {
     pub(super) limit: usize,
     /// The estimated size at which the result is truncated.
     pub(super) bytes_max: usize,
+    /// See [`STORED_PREFIX`].
+    pub(super) with_stored: bool,
 }
 
 struct CollectedRecord {
@@ -258,8 +261,13 @@ impl RecordCollector {
                     None => *indexes[at].get_or_insert_with(|| self.index(&rows.streams()[at])),
                     Some(labels) => self.index(&Stream { tenant: rows.streams()[at].tenant.clone(), labels }),
                 };
-                let (mut metadata, parsed) =
-                    (owned(fields.with_origin(LabelOrigin::Metadata)), owned(fields.with_origin(LabelOrigin::Parsed)));
+                let mut parsed = owned(fields.with_origin(LabelOrigin::Parsed));
+                if self.options.with_stored && metadata.iter().any(|(name, _)| *name == KAFKA_ENCODING_FIELD) {
+                    let stored = metadata.iter().copied().chain((line != record.line).then_some(("", "")));
+                    parsed
+                        .splice(..0, stored.map(|(name, value)| (format!("{STORED_PREFIX}{name}"), value.to_owned())));
+                }
+                let mut metadata = owned(fields.with_origin(LabelOrigin::Metadata));
                 // Only the stored order tells whether 0.2.0 has numbered a field.
                 if metadata.iter().any(|(name, _)| split_number(name).is_some()) {
                     metadata.sort_by_cached_key(|(name, _)| fields.precedence(name));

@@ -288,6 +288,7 @@ fn record_collector(query: &LogQuery, dialect: Dialect) -> Result<RecordCollecto
         after: query.after.map(|(timestamp, offset)| order.key(timestamp, offset)),
         limit: query.limit as usize,
         bytes_max: PARTIAL_BYTES,
+        with_stored: false,
     };
     Ok(RecordCollector::new(wanted, LogPipeline::in_dialect(&query.logs.stages, dialect)?))
 }
@@ -304,6 +305,7 @@ fn offset_collector(
         after: None,
         limit: query.limit as usize,
         bytes_max: bytes.max(PARTIAL_BYTES),
+        with_stored: query.since == OffsetQuery::WITH_STORED,
     };
     Ok(RecordCollector::new(wanted, LogPipeline::new(stages)?))
 }

@@ -323,7 +323,8 @@ impl Consumer {
         let records = (limit.bytes / self.message_bytes).clamp(RECORDS_PER_READ_MIN, limits::RECORDS_BY_OFFSET_MAX);
         let plan = self.ahead.plan(partition, records, page_bytes, self.reader.spare_bytes());
         let logs = Some(partition.topic.logs.clone());
-        let query = OffsetQuery { logs, from: Some(*from), limit: plan.records as u32, since: None };
+        let since = OffsetQuery::WITH_STORED.filter(|_| is_feed);
+        let query = OffsetQuery { logs, from: Some(*from), limit: plan.records as u32, since };
         let (before, base) = (cursor.end.unwrap_or(0).min(from + plan.offsets), self.base);
         let read = self.reader.read_up_to(plan.bytes, partition.shard, query, before, move |found| {
             let first = page::encode(found, is_feed, base, limit);

@@ -278,18 +278,18 @@ impl<'a> StoredMessage<'a> {
     }
 }
 
-/// Restores the binary and null values in a feed's message, which has `line` as its value. `fields` are those of the stored record.
-/// The feed's query may have dropped, reordered or changed them.
+/// Restores the binary and null values in a feed's message, whose query may have dropped, reordered or changed the stored `fields`.
+/// `line` is the message's value, unless the query has rewritten it.
 pub fn with_sent_bytes<T>(
     message: &Message<'_>,
-    line: &str,
+    line: Option<&str>,
     fields: &[(String, String)],
     read: impl FnOnce(&Message<'_>) -> T,
 ) -> T {
     if fields.iter().all(|(name, _)| name != ENCODING_FIELD) {
         return read(message);
     }
-    let (sent, mut headers) = (StoredMessage::new(0, line, fields), message.headers.to_vec());
+    let (sent, mut headers) = (StoredMessage::new(0, line.unwrap_or_default(), fields), message.headers.to_vec());
     let key = fields.iter().find(|(name, _)| name == KEY_FIELD).map(|field| (field, &sent.key));
     let stored = fields.iter().filter(|(name, _)| header_name(name).is_some());
     let stored = stored.zip(sent.headers.iter().map(|(_, value)| value)).chain(key);
@@ -302,5 +302,5 @@ pub fn with_sent_bytes<T>(
             *value = bytes.as_deref();
         }
     }
-    read(&Message { value: sent.value.as_deref(), headers: &headers, ..*message })
+    read(&Message { value: line.map_or(message.value, |_| sent.value.as_deref()), headers: &headers, ..*message })
 }
