@@ -22,6 +22,8 @@ use crate::{LabelMap, shortened};
 pub const TENANT_LABEL: &str = "millpond_tenant";
 /// The label that makes a further notification of a match rule a new alert for Alertmanager, which would otherwise ignore it.
 pub const BATCH_LABEL: &str = "millpond_batch";
+/// The label that keeps Alertmanager from taking a match for the alert of a metric rule with the same name.
+const MATCH_LABEL: &str = "millpond_match";
 /// The size from which a Slack message gets no further alert. Escaping can make one alert 20,000 bytes, and Slack cuts a message at 40,000.
 const SLACK_FULL_BYTES: usize = 10_000;
 /// The size of an alert's annotations, and that of its text in a chat, in the shortest form.
@@ -221,6 +223,7 @@ impl Payload<'_> {
 
     fn alertmanager(&self, alert: &ExpandedAlert, silences: &[AlertmanagerSilence]) -> Value {
         let mut labels = alert.labels.clone();
+        labels.extend(alert.is_match.then(|| (MATCH_LABEL.to_owned(), "true".to_owned())));
         // A silence that was made from an earlier match has the label of that one.
         let silenced = silences.iter().find_map(|silence| silence.batch_for(&labels)).filter(|_| alert.is_match);
         let batch = silenced.map(str::to_owned).or_else(|| alert.needs_batch.then(|| time(alert.starts_at)));

@@ -149,7 +149,9 @@ async fn a_match_has_a_batch_label_for_alertmanager_if_another_rule_has_its_name
     let put = async |word: &str| world.put_group(1, &group(word, &[json!({"alert": "Crash", "search": word})])).await;
     let has_label = async |word: &str| {
         push(&world, &[("db", 0, word)]).await;
-        receivers.wait_for_text(path, word).await.contains("millpond_batch")
+        let request = receivers.wait_for_text(path, word).await;
+        assert_eq!(request.body[0]["labels"]["millpond_match"], "true");
+        request.contains("millpond_batch")
     };
     put("panic").await;
     assert!(!has_label("panic").await);

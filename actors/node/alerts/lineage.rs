@@ -78,12 +78,12 @@ impl AlertsHandle {
         }
     }
 
-    /// Returns when another rule with this match rule's name may last have notified, because Alertmanager cannot tell them apart. One that
+    /// Returns when another match rule with this one's name may last have notified, because Alertmanager cannot tell them apart. One that
     /// still exists may do so at any time.
     pub(super) async fn notified_at(&self, catalogue: &Catalogue, rule: &Rule) -> Result<i64, RuleFailure> {
         let (table, RuleIdentity { id, tenant, name, .. }) = (self.table(catalogue).await?, &rule.identity);
-        let mut others = table.rules.values().map(|other| &other.identity).filter(|other| other.id != *id);
-        if others.any(|other| (&other.tenant, &other.name) == (tenant, name)) {
+        let mut others = table.rules.values().filter(|other| other.is_match_rule()).map(|other| &other.identity);
+        if others.any(|other| other.id != *id && (&other.tenant, &other.name) == (tenant, name)) {
             return Ok(self.now());
         }
         let (catalogue, prefix, likeness) = (catalogue.clone(), tenant_prefix(tenant), rule.likeness);
