@@ -42,14 +42,22 @@ impl Alert {
 }
 
 /// Replaces the series beyond `max` by one that counts them. Those with an alert stay, so that none resolves, and then the largest.
+/// An alert without a series counts while `keep_firing_for` holds it.
 pub fn with_overflow(mut samples: Vec<Sample>, alerts: &[Alert], max: usize) -> Vec<Sample> {
-    if samples.len() > max {
+    let is_held = |alert: &&Alert| alert.keep_firing_since.is_some() && !alert.series.contains_key(OVERFLOW_LABEL);
+    let mut held = BTreeSet::from_iter(alerts.iter().filter(is_held).map(|alert| &alert.series));
+    for sample in &samples {
+        held.remove(&sample.labels);
+    }
+    if samples.len() + held.len() > max {
         let active = BTreeSet::from_iter(alerts.iter().map(|alert| &alert.series));
         let (mut kept, mut new): (Vec<_>, Vec<_>) = samples.into_iter().partition(|it| active.contains(&it.labels));
+        let room = max.saturating_sub(held.len()).max(kept.len().min(max));
         new.sort_by(|one, other| other.value.total_cmp(&one.value).then_with(|| one.labels.cmp(&other.labels)));
         kept.append(&mut new);
-        let value = kept.drain(max..).len() as f64;
-        kept.push(Sample { labels: LabelMap::from([(OVERFLOW_LABEL.to_owned(), "true".to_owned())]), value });
+        let (value, labels) =
+            (kept.drain(room.min(kept.len())..).len() as f64, [(OVERFLOW_LABEL.to_owned(), "true".to_owned())]);
+        kept.extend((value > 0.0).then(|| Sample { labels: labels.into(), value }));
         samples = kept;
     }
     samples

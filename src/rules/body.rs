@@ -20,7 +20,10 @@ fn json_escaped(text: &str) -> String {
 
 /// XML has no way to write most control characters.
 fn xml_escaped(text: &str) -> String {
-    let text = text.replace(|c: char| c < ' ' && !matches!(c, '\n' | '\r' | '\t'), "\u{fffd}");
+    let text = text.replace(
+        |c: char| c < ' ' && !matches!(c, '\n' | '\r' | '\t') || matches!(c, '\u{fffe}' | '\u{ffff}'),
+        "\u{fffd}",
+    );
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;").replace('\'', "&#39;")
 }
 

@@ -41,7 +41,7 @@ pub fn hidden_from_rule(rule: &Rule) -> Vec<HiddenRecordsFilter> {
     StreamScope(&rule.identity.selector).hidden().into_iter().chain(own).collect()
 }
 
-/// Returns true if a rule asks for recorded samples, so that it must wait for the earlier recording rules of its group.
+/// Returns true if a rule asks for recorded samples, so that it must wait for the rules that record them.
 pub fn reads_samples(rule: &Rule) -> bool {
     let RuleQuery::Metric(expr) = &rule.query else { return false };
     let mut matchers = expr.ranges().into_iter().flat_map(|range| &range.logs.matchers);

@@ -140,6 +140,10 @@ fn series_beyond_the_limit_never_displace_those_with_an_alert() {
     let active = [Alert { series: samples(&["z"])[0].labels.clone(), ..Alert::default() }];
     let kept = with_overflow(samples(&["a", "b", "c", "z"]), &active, 2);
     assert_eq!((&kept[..2], kept[2].value), (&samples(&["z", "a"])[..], 2.0));
+    let held = [Alert { keep_firing_since: Some(1), ..active[0].clone() }];
+    let kept = with_overflow(samples(&["a", "b"]), &held, 2);
+    assert_eq!((&kept[..1], kept[1].value), (&samples(&["a"])[..], 1.0));
+    assert_eq!(with_overflow(samples(&["z", "a"]), &held, 2), samples(&["z", "a"]));
 }
 
 #[test]

@@ -23,6 +23,8 @@ use crate::query::ExcessSeries;
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 /// The same while a rule waits for senders, in case a reload has shortened the wait.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+/// How often a rule checks whether the samples that it waits for are recorded.
+const SAMPLES_POLL: Duration = Duration::from_millis(100);
 /// The number of transitions after which a rule that is catching up stores what it has.
 const TRANSITIONS_PER_COMMIT: usize = 1_000;
 
@@ -80,6 +82,25 @@ async fn store_progress(term: &Term, rules: &[Arc<Rule>]) {
     }
 }
 
+/// Returns the time through which a rule of `group` may be evaluated. One that reads samples must not overtake the rules that record them,
+/// as it would while they catch up. It does not wait for a group whose recording keeps failing.
+async fn recorded_through(term: &Term, group: &[Arc<Rule>], rule: &Arc<Rule>) -> Option<i64> {
+    let table = reads_samples(rule).then(async || term.alerts.table(&term.catalogue()).await)?.await.ok()?;
+    let is_failing =
+        |it: &Arc<Rule>| term.alerts.statuses.with(&it.identity.id, |it| it.is_failure_reported == Some(true));
+    let own = &rule.identity;
+    let others = table.groups.values().filter(|other| {
+        other.owned.tenant == own.tenant
+            && (&other.owned.namespace, &other.owned.spec.name) != (&own.namespace, &own.group)
+    });
+    let recorders = others.map(|other| other.rules.iter().filter(|it| it.spec.is_recording));
+    let pending = recorders.filter(|rules| !rules.clone().any(is_failing)).flatten().map(|it| progress(term, it).1);
+    // In its own group, only an earlier rule that waits like this one can be behind.
+    let earlier = group.iter().take_while(|it| !Arc::ptr_eq(it, rule));
+    let waiting = earlier.filter(|it| it.spec.is_recording && reads_samples(it));
+    pending.chain(waiting.map(|it| progress(term, it).1 - 1)).min()
+}
+
 pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool) {
     if is_edited {
         store_progress(&term, &rules).await;
@@ -88,6 +109,7 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool)
     let schedule = rules[0].schedule;
     loop {
         let (now, mut is_behind, mut lacks_samples) = (term.alerts.now(), false, false);
+        let mut awaits_samples = false;
         for (rule, timeouts) in rules.iter().zip(&mut timeouts) {
             if term.alerts.is_from_wrong_clock(progress(&term, rule).0) {
                 set_progress(&term, rule, now);
@@ -98,8 +120,13 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool)
             if next > now || waits_until.is_some() || (lacks_samples && reads_samples(rule)) {
                 continue;
             }
+            let until = recorded_through(&term, &rules, rule).await.unwrap_or(now).min(now);
+            awaits_samples |= until < now;
+            if next > until {
+                continue;
+            }
             let began = Instant::now();
-            let failure = catch_up(&term, rule, now).await.err();
+            let failure = catch_up(&term, rule, (until, now)).await.err();
             term.set_health(rule, began, failure.as_ref()).await;
             *timeouts =
                 if matches!(failure, Some(RuleFailure::Query(QueryError::Deadline))) { *timeouts + 1 } else { 0 };
@@ -125,13 +152,13 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool)
             sleep(pause.next().min(until(schedule.after(now)).max(limits::RULE_RETRY.0))).await;
         } else {
             pause.reset();
-            sleep(until(due)).await;
+            sleep(until(due).max(if awaits_samples { SAMPLES_POLL } else { Duration::ZERO })).await;
         }
     }
 }
 
-/// Runs a rule's evaluations through `now`, and stores their outcome. Returns the failure of the last one that it tried.
-async fn catch_up(term: &Term, rule: &Arc<Rule>, now: i64) -> Result<(), RuleFailure> {
+/// Runs a rule's evaluations through `until`, and stores their outcome. Returns the failure of the last one that it tried.
+async fn catch_up(term: &Term, rule: &Arc<Rule>, (until, now): (i64, i64)) -> Result<(), RuleFailure> {
     let _slot =
         if rule.spec.is_recording { None } else { Some(term.evaluation_slots.acquire(&rule.identity.tenant).await) };
     let (mut state, id) = (term.state(&rule.identity)?, &rule.identity.id);
@@ -143,7 +170,7 @@ async fn catch_up(term: &Term, rule: &Arc<Rule>, now: i64) -> Result<(), RuleFai
     let mut outcome = Ok(());
     while evaluated.transitions.len() < TRANSITIONS_PER_COMMIT {
         let (at, missed) = rule.schedule.next(through, now);
-        if at > now || term.sender_wait(rule, at).is_some() {
+        if at > until || term.sender_wait(rule, at).is_some() {
             break;
         }
         let Some(done) = evaluate(term, rule, at, &mut evaluated).await.transpose() else { break };
