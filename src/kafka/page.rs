@@ -31,38 +31,52 @@ pub struct Page<B = Vec<u8>> {
     pub next: u64,
 }
 
+/// What a consumer reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    Topic,
+    Feed,
+    /// A feed with stages during an upgrade. An older shard returns neither the stored fields nor their order, so its bytes stay text.
+    FeedOfOlderShards,
+}
+
 /// Encodes as many records as fit in `limit`.
-pub fn encode(found: &PartialRecords, is_feed: bool, base: OffsetBase, limit: PageLimit) -> Page {
-    encode_from(found, 0, is_feed.then(|| keys(found)).as_deref(), base, limit)
+pub fn encode(found: &PartialRecords, source: Source, base: OffsetBase, limit: PageLimit) -> Page {
+    encode_from(found, 0, (source, &keys(found, source)), base, limit)
 }
 
 /// Encodes the records that `first` had no room for, as pages of `bytes` for later responses.
 pub fn encode_rest(
     found: &PartialRecords,
-    is_feed: bool,
+    source: Source,
     base: OffsetBase,
     first: &Page,
     bytes: usize,
 ) -> impl Iterator<Item = Page> {
-    let (keys, mut done) = (is_feed.then(|| keys(found)), first.messages);
+    let (keys, mut done) = (keys(found, source), first.messages);
     std::iter::from_fn(move || {
         let limit = PageLimit { bytes, is_first: true };
-        let page = (done < found.records.len()).then(|| encode_from(found, done, keys.as_deref(), base, limit))?;
+        let page = (done < found.records.len()).then(|| encode_from(found, done, (source, &keys), base, limit))?;
         done += page.messages;
         Some(page)
     })
 }
 
 /// Returns a feed's key for each stream.
-fn keys(found: &PartialRecords) -> Vec<String> {
-    found.streams.iter().map(|stream| Labels::new(stream.labels.iter().cloned()).to_string()).collect()
+fn keys(found: &PartialRecords, source: Source) -> Vec<String> {
+    found
+        .streams
+        .iter()
+        .filter(|_| source != Source::Topic)
+        .map(|stream| Labels::new(stream.labels.iter().cloned()).to_string())
+        .collect()
 }
 
 /// Encodes one page, starting with the record at index `first`. Only a feed has `keys`.
 fn encode_from(
     found: &PartialRecords,
     first: usize,
-    keys: Option<&[String]>,
+    (source, keys): (Source, &[String]),
     base: OffsetBase,
     limit: PageLimit,
 ) -> Page {
@@ -76,7 +90,7 @@ fn encode_from(
         let bytes_max = if limit.is_first && page.messages == 0 { usize::MAX } else { limit.bytes };
         let mut push = |message: &Message<'_>| writer.push(base.of_message(*offset), message, bytes_max);
         let milliseconds = timestamp.div_euclid(1_000_000);
-        let fits = if let Some(keys) = keys {
+        let fits = if source != Source::Topic {
             let stored = parsed
                 .iter()
                 .map_while(|(name, value)| Some((name.strip_prefix(STORED_PREFIX)?.to_owned(), value.clone())));
@@ -90,7 +104,7 @@ fn encode_from(
             );
             let (key, value) = (keys.get(*stream as usize).map(String::as_bytes), Some(line.as_bytes()));
             let sent_line = stored.last().is_none_or(|(name, _)| !name.is_empty()).then_some(line.as_str());
-            let fields = if stored.is_empty() { metadata } else { &stored };
+            let fields = if stored.is_empty() && source == Source::Feed { metadata } else { &stored };
             with_sent_bytes(
                 &Message { timestamp: milliseconds, key, value, headers: &headers },
                 sent_line,
@@ -133,14 +147,14 @@ mod tests {
         let found =
             PartialRecords { records: [3, 9, 1 << 40].map(record).into(), next: 1 << 41, ..PartialRecords::default() };
         let page = |bytes, is_first| {
-            let page = encode(&found, false, OffsetBase(7), PageLimit { bytes, is_first });
+            let page = encode(&found, Source::Topic, OffsetBase(7), PageLimit { bytes, is_first });
             assert!(is_first || page.batches.len() <= bytes);
             (page.messages, page.sent_through, page.next)
         };
         assert_eq!([page(10, false), page(10, true)], [(0, None, 3), (1, Some(4), 9)]);
         assert_eq!([page(400, false), page(500, false)], [(2, Some(10), 1 << 40), (3, Some((1 << 40) + 1), 1 << 41)]);
-        let first = encode(&found, true, OffsetBase(7), PageLimit { bytes: 10, is_first: true });
-        let rest = encode_rest(&found, true, OffsetBase(7), &first, 10).map(|page| (page.messages, page.next));
+        let first = encode(&found, Source::Feed, OffsetBase(7), PageLimit { bytes: 10, is_first: true });
+        let rest = encode_rest(&found, Source::Feed, OffsetBase(7), &first, 10).map(|page| (page.messages, page.next));
         assert_eq!(rest.collect::<Vec<_>>(), [(1, 1 << 40), (1, 1 << 41)]);
     }
 }
