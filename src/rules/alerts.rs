@@ -52,7 +52,7 @@ pub fn with_overflow(mut samples: Vec<Sample>, alerts: &[Alert], max: usize) -> 
     if samples.len() + held.len() > max {
         let active = BTreeSet::from_iter(alerts.iter().map(|alert| &alert.series));
         let (mut kept, mut new): (Vec<_>, Vec<_>) = samples.into_iter().partition(|it| active.contains(&it.labels));
-        let room = max.saturating_sub(held.len()).max(kept.len().min(max));
+        let room = max.saturating_sub(held.len()).max(kept.len());
         new.sort_by(|one, other| other.value.total_cmp(&one.value).then_with(|| one.labels.cmp(&other.labels)));
         kept.append(&mut new);
         let (value, labels) =

@@ -41,11 +41,25 @@ pub fn hidden_from_rule(rule: &Rule) -> Vec<HiddenRecordsFilter> {
     StreamScope(&rule.identity.selector).hidden().into_iter().chain(own).collect()
 }
 
-/// Returns true if a rule asks for recorded samples, so that it must wait for the rules that record them.
-pub fn reads_samples(rule: &Rule) -> bool {
-    let RuleQuery::Metric(expr) = &rule.query else { return false };
-    let mut matchers = expr.ranges().into_iter().flat_map(|range| &range.logs.matchers);
-    matchers.any(|it| it.name == METRIC_LABEL || it.value.contains(SAMPLES_SERVICE))
+/// The recorded metrics that a rule asks for, so that it must wait for the rules that record them. `None` stands for any.
+#[derive(Debug)]
+pub struct SamplesRead<'a>(Vec<Option<&'a str>>);
+
+impl<'a> SamplesRead<'a> {
+    pub fn of(rule: &'a Rule) -> Option<Self> {
+        let RuleQuery::Metric(expr) = &rule.query else { return None };
+        let metrics = expr.ranges().into_iter().filter_map(|range| {
+            let matchers = &range.logs.matchers;
+            let named = matchers.iter().find(|it| it.name == METRIC_LABEL && it.op == LabelMatchOp::Equal);
+            let is_read = matchers.iter().any(|it| it.name == METRIC_LABEL || it.value.contains(SAMPLES_SERVICE));
+            is_read.then(|| named.map(|it| it.value.as_str()))
+        });
+        Some(Self(metrics.collect())).filter(|read| !read.0.is_empty())
+    }
+
+    pub fn includes(&self, metric: &str) -> bool {
+        self.0.iter().any(|read| read.is_none_or(|read| read == metric))
+    }
 }
 
 /// Returns the labels of a rule's derived records.

@@ -18,7 +18,7 @@ use crate::lineage::{Predecessor, Predecessors, RemovedRules};
 use crate::matches::{MatchBatch, OVERFLOW_LABEL};
 use crate::message::{AlertStatus, Message, ReceiverKind};
 use crate::payload::{Form, Payload, SampleLines};
-use crate::records::reads_samples;
+use crate::records::SamplesRead;
 use crate::rule::{External, Rule, Sample};
 use crate::schedule::Schedule;
 use crate::silence::Silence;
@@ -144,6 +144,7 @@ fn series_beyond_the_limit_never_displace_those_with_an_alert() {
     let kept = with_overflow(samples(&["a", "b"]), &held, 2);
     assert_eq!((&kept[..1], kept[1].value), (&samples(&["a"])[..], 1.0));
     assert_eq!(with_overflow(samples(&["z", "a"]), &held, 2), samples(&["z", "a"]));
+    assert_eq!(with_overflow(samples(&["z"]), &held, 0), samples(&["z"]));
 }
 
 #[test]
@@ -288,10 +289,12 @@ fn a_silence_outlasts_an_edit_of_the_labels() {
 
 #[test]
 fn only_a_rule_that_asks_for_samples_waits_for_recording_rules() {
-    let reads = |selector| reads_samples(&rule(&format!("expr: 'count_over_time({selector}[1m])'")));
+    let reads = |selector| {
+        SamplesRead::of(&rule(&format!("expr: 'count_over_time({selector}[1m])'"))).map(|read| read.includes("other"))
+    };
     assert_eq!(
         ["{service_name=`millpond-metrics`}", "{metric=`errors`}", "{app=~`.+`}"].map(reads),
-        [true, true, false]
+        [Some(true), Some(false), None]
     );
 }
 

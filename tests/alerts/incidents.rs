@@ -214,7 +214,7 @@ async fn a_new_receiver_of_a_rule_learns_of_its_firing_alert() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_an_outage_a_rule_does_not_overtake_the_group_that_records_its_samples() {
+async fn after_an_outage_a_rule_does_not_overtake_the_one_that_records_its_samples() {
     let receivers = Receivers::start().await;
     let mut world = single_node(&format!("[alerts]\nsender_wait = '0s'\n{}", receivers.table("hook", "webhook"))).await;
     let (spike, samples) = (now() + 12 * SECOND, r#"{service_name="millpond-metrics", metric="m"}"#);
@@ -222,11 +222,12 @@ async fn after_an_outage_a_rule_does_not_overtake_the_group_that_records_its_sam
     let fillers = (0..10).map(|number| json!({"record": format!("filler{number}"), "expr": "vector(1)"}));
     let rules =
         Vec::from_iter(fillers.chain([json!({"record": "m", "expr": "sum(count_over_time({env=`prod`}[2s]))"})]));
-    world.put_group(1, &group("record", &rules)).await;
-    let alert = json!({"alert": "Spike", "expr": format!("sum(count_over_time({samples}[3s]))")});
-    world.put_group(1, &group("alert", &[alert])).await;
+    let alert = |name: &str| json!({"alert": name, "expr": format!("sum(count_over_time({samples}[3s]))")});
+    world.put_group(1, &group("record", &[vec![alert("Earlier")], rules].concat())).await;
+    world.put_group(1, &group("alert", &[alert("Spike")])).await;
     world.cluster.node(1).kill().unwrap();
     wait_for_time(spike + 8 * SECOND).await;
     world.start_node(1).await;
     receivers.wait_for_text("hook", "Spike").await;
+    receivers.wait_for_text("hook", "Earlier").await;
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use millpond_core::limits;
 use millpond_core::query::QueryError;
 use millpond_core::rules::alerts::{self, Transition, fingerprint};
-use millpond_core::rules::records::{reads_samples, samples_body, samples_key};
+use millpond_core::rules::records::{SamplesRead, samples_body, samples_key};
 use millpond_core::rules::rule::{Rule, RuleQuery, Sample};
 use millpond_core::rules::state::Evaluated;
 use millpond_core::time::nanos;
@@ -82,23 +82,22 @@ async fn store_progress(term: &Term, rules: &[Arc<Rule>]) {
     }
 }
 
-/// Returns the time through which a rule of `group` may be evaluated. One that reads samples must not overtake the rules that record them,
-/// as it would while they catch up. It does not wait for a group whose recording keeps failing.
-async fn recorded_through(term: &Term, group: &[Arc<Rule>], rule: &Arc<Rule>) -> Option<i64> {
-    let table = reads_samples(rule).then(async || term.alerts.table(&term.catalogue()).await)?.await.ok()?;
-    let is_failing =
-        |it: &Arc<Rule>| term.alerts.statuses.with(&it.identity.id, |it| it.is_failure_reported == Some(true));
-    let own = &rule.identity;
-    let others = table.groups.values().filter(|other| {
-        other.owned.tenant == own.tenant
-            && (&other.owned.namespace, &other.owned.spec.name) != (&own.namespace, &own.group)
-    });
-    let recorders = others.map(|other| other.rules.iter().filter(|it| it.spec.is_recording));
-    let pending = recorders.filter(|rules| !rules.clone().any(is_failing)).flatten().map(|it| progress(term, it).1);
-    // In its own group, only an earlier rule that waits like this one can be behind.
-    let earlier = group.iter().take_while(|it| !Arc::ptr_eq(it, rule));
-    let waiting = earlier.filter(|it| it.spec.is_recording && reads_samples(it));
-    pending.chain(waiting.map(|it| progress(term, it).1 - 1)).min()
+/// Returns the time through which a rule of `group` may be evaluated. It must not overtake the rules that record its samples, as it would
+/// while they catch up, unless they keep failing. The one that is furthest behind can always go on, so a cycle does not stop them.
+async fn recorded_through(term: &Term, group: &[Arc<Rule>], rule: &Arc<Rule>, now: i64) -> Option<i64> {
+    let read = SamplesRead::of(rule)?;
+    let (table, own) = (term.alerts.table(&term.catalogue()).await.ok()?, &rule.identity);
+    let is_awaited = |it: &&Arc<Rule>| {
+        (it.spec.is_recording && it.identity.tenant == own.tenant && it.identity.id != own.id)
+            && read.includes(&it.spec.name)
+            && term.alerts.statuses.with(&it.identity.id, |status| status.is_failure_reported != Some(true))
+    };
+    let earlier = || group.iter().take_while(|it| it.identity.id != own.id);
+    let through = |it: &Arc<Rule>| {
+        let (pending, _) = it.schedule.next(progress(term, it).0, now);
+        pending - i64::from(earlier().any(|other| other.identity.id == it.identity.id))
+    };
+    table.rules.values().filter(is_awaited).map(through).min()
 }
 
 pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool) {
@@ -108,8 +107,7 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool)
     let (mut pause, mut timeouts) = (RetryPause::default(), vec![0; rules.len()]);
     let schedule = rules[0].schedule;
     loop {
-        let (now, mut is_behind, mut lacks_samples) = (term.alerts.now(), false, false);
-        let mut awaits_samples = false;
+        let (now, mut is_behind, mut awaits_samples, mut has_advanced) = (term.alerts.now(), false, false, false);
         for (rule, timeouts) in rules.iter().zip(&mut timeouts) {
             if term.alerts.is_from_wrong_clock(progress(&term, rule).0) {
                 set_progress(&term, rule, now);
@@ -117,16 +115,17 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool)
             let next = progress(&term, rule).1;
             let waits_until = term.sender_wait(rule, next).filter(|_| next <= now);
             term.alerts.statuses.with(&rule.identity.id, |status| status.waits_until = waits_until);
-            if next > now || waits_until.is_some() || (lacks_samples && reads_samples(rule)) {
+            if next > now || waits_until.is_some() {
                 continue;
             }
-            let until = recorded_through(&term, &rules, rule).await.unwrap_or(now).min(now);
+            let until = recorded_through(&term, &rules, rule, now).await.unwrap_or(now).min(now);
             awaits_samples |= until < now;
             if next > until {
                 continue;
             }
             let began = Instant::now();
             let failure = catch_up(&term, rule, (until, now)).await.err();
+            has_advanced |= progress(&term, rule).1 > next;
             term.set_health(rule, began, failure.as_ref()).await;
             *timeouts =
                 if matches!(failure, Some(RuleFailure::Query(QueryError::Deadline))) { *timeouts + 1 } else { 0 };
@@ -138,7 +137,6 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool)
                 set_progress(&term, rule, now);
             } else if failure.is_some_and(|failure| failure.is_transient()) {
                 is_behind = true;
-                lacks_samples |= rule.spec.is_recording;
             }
         }
         let due = rules.iter().map(|rule| (rule, progress(&term, rule).1));
@@ -152,7 +150,7 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool)
             sleep(pause.next().min(until(schedule.after(now)).max(limits::RULE_RETRY.0))).await;
         } else {
             pause.reset();
-            sleep(until(due).max(if awaits_samples { SAMPLES_POLL } else { Duration::ZERO })).await;
+            sleep(until(due).max(if awaits_samples && !has_advanced { SAMPLES_POLL } else { Duration::ZERO })).await;
         }
     }
 }
