@@ -6,7 +6,7 @@
 //!   0 u8  magic and version, 0xB1
 //!   1 u8  tag (kind): 1 batch, 2 seal, 3 drop, 4 forget, 5 batch that may be stored partially, 6 like 5 with stream limits,
 //!         7 claims, 8 like 6 with raised stream limits, 9 fence, 10 tier, 11 like 1 and 12 like 8 with empty sub-batches,
-//!         13 like 12 with sequences, 14 admissions
+//!         13 like 12 with sequences, 14 admissions, 15 refusals
 //!   2 u16 zero
 //!   4 u32 crc32c of bytes 0..4 and 16.., which is everything except the stamp
 //!   8 u64 stamp: shard time in milliseconds since the Unix epoch; 0 until the leader sets it
@@ -25,7 +25,8 @@
 //!
 //! An empty sub-batch is a part whose records were all dropped by a pipeline. It stores only its key. With tags below 11 it is malformed.
 //!
-//! Admissions are laid out like a batch with tag 12. Only the streams of their batches are read.
+//! Admissions are laid out like a batch with tag 12. Only the streams of their batches are read. Refusals are laid out like
+//! one with tag 1, and have no records.
 //!
 //! Claims are laid out like a batch with tag 1. Each has a u32 family size in place of the records, and zero as its body hash and part.
 //!
@@ -71,7 +72,8 @@ const BATCH_WITH_EMPTY: u8 = 11;
 const BATCH_PARTIAL_WITH_EMPTY: u8 = 12;
 const BATCH_SEQUENCED: u8 = 13;
 const ADMIT: u8 = 14;
-const KINDS: RangeInclusive<u8> = BATCH..=ADMIT;
+const REFUSE: u8 = 15;
+const KINDS: RangeInclusive<u8> = BATCH..=REFUSE;
 const TIER_ENCODING: u8 = 1;
 const HEADER_BYTES: usize = 16;
 const SUB_HEADER_BYTES: usize = 32;
@@ -182,6 +184,13 @@ pub enum Command {
         stamp: u64,
         subs: Vec<SubBatch>,
     },
+    /// Remembers each sub-batch as stored without any of its streams, so that the later parts of its request can follow it. Needs
+    /// `ClusterVersion::RECOVERY`.
+    Refuse {
+        /// The leader's clock when it proposed the command, in milliseconds since the Unix epoch.
+        stamp: u64,
+        subs: Vec<SubBatch>,
+    },
     /// Makes later reads wait until their node has applied an entry of the metadata group. With index 0, it only reports its place in the
     /// Raft log. Needs `ClusterVersion::TIERING`.
     Fence {
@@ -237,6 +246,11 @@ impl Command {
     /// Like [`Command::encode_batch`], for a [`Command::Admit`].
     pub fn encode_admissions(subs: &[SubBatch]) -> Bytes {
         Self::encode_subs(ADMIT, subs)
+    }
+
+    /// Like [`Command::encode_batch`], for a [`Command::Refuse`].
+    pub fn encode_refusals(subs: &[SubBatch]) -> Bytes {
+        Self::encode_subs(REFUSE, subs)
     }
 
     fn encode_subs(kind: u8, subs: &[SubBatch]) -> Bytes {
@@ -392,6 +406,9 @@ impl Command {
             }
             (ADMIT, [0, 0]) => {
                 Ok(Self::Admit { stamp, subs: decode_subs(ADMIT, payload).ok_or(malformed("streams"))? })
+            }
+            (REFUSE, [0, 0]) => {
+                Ok(Self::Refuse { stamp, subs: decode_subs(REFUSE, payload).ok_or(malformed("refusals"))? })
             }
             (CLAIM, [0, 0]) => {
                 Ok(Self::Claim { stamp, claims: decode_subs(CLAIM, payload).ok_or(malformed("claims"))? })

@@ -292,6 +292,15 @@ impl Shard {
                 let apply = |sub: &SubBatch| SubBatchResult { key: sub.key, part: sub.part, outcome: self.admit(sub) };
                 ShardApplyResult::Batch(subs.iter().map(apply).collect())
             }
+            Command::Refuse { stamp, subs } => {
+                self.advance_time(stamp);
+                let apply = |sub: &SubBatch| SubBatchResult {
+                    key: sub.key,
+                    part: sub.part,
+                    outcome: self.store_key(sub, PARTIAL_FLAG),
+                };
+                ShardApplyResult::Batch(subs.iter().map(apply).collect())
+            }
             Command::Claim { stamp, claims } => {
                 self.advance_time(stamp);
                 ShardApplyResult::Batch(claims.iter().map(|claim| self.apply_claim(claim)).collect())
@@ -350,6 +359,38 @@ impl Shard {
         self.keys.evict_before(self.time.saturating_sub(self.options.key_ttl));
     }
 
+    /// Returns the outcome of a sub-batch that is not the next of its request.
+    fn check_order(&self, sub: &SubBatch) -> Option<SubBatchOutcome> {
+        if let Some(size) = self.claimed_size(sub.key) {
+            return Some(SubBatchOutcome::Claimed { size });
+        }
+        if self.keys.body(sub.key).is_some_and(|body| body != sub.body) {
+            return Some(SubBatchOutcome::Conflict);
+        }
+        let part = if mutant!(KeyWithoutPart) { 0 } else { sub.part };
+        if let Some(known) = self.keys.get(sub.key, part) {
+            let first = Offset(known.first & !PARTIAL_FLAG);
+            return Some(if known.first & PARTIAL_FLAG == 0 {
+                SubBatchOutcome::Known { first }
+            } else {
+                SubBatchOutcome::KnownInPart { first }
+            });
+        }
+        if sub.part > 0 && self.keys.get(sub.key, sub.part - 1).is_none() {
+            return Some(SubBatchOutcome::Gap);
+        }
+        sub.sequence.filter(|sequence| self.is_out_of_order(sequence)).map(|_| SubBatchOutcome::OutOfOrder)
+    }
+
+    /// Stores only the key of a sub-batch, with `mark` beside its offset.
+    fn store_key(&mut self, sub: &SubBatch, mark: u64) -> SubBatchOutcome {
+        self.check_order(sub).unwrap_or_else(|| {
+            self.unsealed_claims += 1;
+            self.remember(sub, self.next_offset.0 | mark);
+            SubBatchOutcome::Stored { first: self.next_offset, rows: 0 }
+        })
+    }
+
     fn check_and_store(
         &mut self,
         index: RaftIndex,
@@ -357,31 +398,11 @@ impl Shard {
         in_part: bool,
         allow_empty: bool,
     ) -> SubBatchOutcome {
-        if let Some(size) = self.claimed_size(sub.key) {
-            return SubBatchOutcome::Claimed { size };
-        }
-        if self.keys.body(sub.key).is_some_and(|body| body != sub.body) {
-            return SubBatchOutcome::Conflict;
-        }
-        let part = if mutant!(KeyWithoutPart) { 0 } else { sub.part };
-        if let Some(known) = self.keys.get(sub.key, part) {
-            let first = Offset(known.first & !PARTIAL_FLAG);
-            return if known.first & PARTIAL_FLAG == 0 {
-                SubBatchOutcome::Known { first }
-            } else {
-                SubBatchOutcome::KnownInPart { first }
-            };
-        }
-        if sub.part > 0 && self.keys.get(sub.key, sub.part - 1).is_none() {
-            return SubBatchOutcome::Gap;
-        }
-        if sub.sequence.is_some_and(|sequence| self.is_out_of_order(&sequence)) {
-            return SubBatchOutcome::OutOfOrder;
-        }
         if allow_empty && sub.batch.is_empty() {
-            self.unsealed_claims += 1;
-            self.remember(sub, self.next_offset.0);
-            return SubBatchOutcome::Stored { first: self.next_offset, rows: 0 };
+            return self.store_key(sub, 0);
+        }
+        if let Some(outcome) = self.check_order(sub) {
+            return outcome;
         }
         let Ok(l0) = EncodedBatch::open(sub.batch.clone()) else { return SubBatchOutcome::Malformed };
         let options = self.options_for(sub);
@@ -421,7 +442,7 @@ impl Shard {
                 return SubBatchOutcome::TooManyStreams;
             }
         }
-        self.check_and_store(self.applied.index, &SubBatch { batch: Bytes::new(), ..sub.clone() }, false, true)
+        self.store_key(sub, 0)
     }
 
     /// Adds a batch's records to the in-memory head and remembers its idempotency key. Returns the first offset and the number of records.

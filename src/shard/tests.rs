@@ -461,6 +461,17 @@ fn a_seal_command_carries_its_hold_index_and_compaction_range() {
 }
 
 #[test]
+fn a_refusal_keeps_its_encoding() {
+    let subs = vec![SubBatch { body: 3, ..sub(7, 2, Bytes::new()) }];
+    let payload = Command::stamp(Command::encode_refusals(&subs), 5);
+    assert_eq!(Command::decode(&payload), Ok(Command::Refuse { stamp: 5, subs }));
+    let golden = "b10f0000 a4649750 0500000000000000 01000000 07000000000000000000000000000000 \
+                  0300000000000000 02000000 00000000"
+        .replace(' ', "");
+    assert_eq!(payload.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), golden);
+}
+
+#[test]
 fn an_admission_keeps_its_encoding() {
     let subs = vec![SubBatch { streams_max: Some(2), body: 3, ..sub(7, 0, Bytes::from_static(b"streams")) }];
     let payload = Command::stamp(Command::encode_admissions(&subs), 5);

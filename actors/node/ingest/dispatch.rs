@@ -22,7 +22,7 @@ use millpond_core::shard::{self, SubBatch, SubBatchOutcome};
 use tokio::time::Instant;
 
 use super::prepare::{BulkItemOutcomes, EncodedIngestRequest, FamilySizes};
-use super::shard_queue::{QueuedShardBatch, RetryReason, ShardSendQueue};
+use super::shard_queue::{PartKind, QueuedShardBatch, RetryReason, ShardSendQueue};
 use super::{IngestResult, IngestStatus, StreamLimitRejections};
 use crate::context::memory::MemoryReservation;
 use crate::context::messages::append::AppendOutcome;
@@ -205,7 +205,7 @@ impl IngestDispatcher {
     pub(super) fn handle(&mut self, now: Instant, cluster: &dyn DispatchClusterView, event: Event) -> Vec<Effect> {
         let context = IngestEventContext { now, cluster };
         match event {
-            Event::ClaimsNeeded { request, claims } => self.enqueue(context, request, claims, true),
+            Event::ClaimsNeeded { request, claims } => self.enqueue(context, request, claims, PartKind::Claim),
             Event::Prepared { request, outcome } => self.on_prepared(context, request, outcome),
             Event::AppendCompleted { entry_id, outcome } => self.on_append_completed(context, entry_id, outcome),
             Event::Tick => self.tick(context),
@@ -241,7 +241,7 @@ impl IngestDispatcher {
         open.items = prepared.items;
         open.is_keyed_by_body = prepared.is_keyed_by_body;
         open.is_whole = prepared.is_whole;
-        self.enqueue(context, request, prepared.parts, false);
+        self.enqueue(context, request, prepared.parts, PartKind::Records);
     }
 
     /// Queues and sends a request's parts or its claims.
@@ -250,7 +250,7 @@ impl IngestDispatcher {
         context: IngestEventContext<'_>,
         request: u64,
         parts: Vec<(ShardId, SubBatch)>,
-        is_claim: bool,
+        kind: PartKind,
     ) {
         let Some(open) = self.requests.get_mut(&request) else { return };
         open.waiting = parts.len();
@@ -261,15 +261,14 @@ impl IngestDispatcher {
             // If the batch has a stream limit, use the Raft command that can reject individual streams, because only it carries that
             // limit. Every cluster version with tenant limits supports that command.
             let allow_partial = part.streams_max.is_some();
-            let is_admission = is_whole && part.part == 0;
+            let kind = if is_whole && part.part == 0 { PartKind::Admission } else { kind };
             self.queues.entry(shard).or_default().put(QueuedShardBatch {
                 sequence,
                 request,
                 part,
                 allow_partial,
                 is_resent: false,
-                is_claim,
-                is_admission,
+                kind,
             });
         }
         if shards.is_empty() {
@@ -326,7 +325,7 @@ impl IngestDispatcher {
         queue.backoff = None;
         let mut again = Vec::new();
         for (carried, verdict) in parts.into_iter().zip(verdicts) {
-            if carried.is_claim {
+            if carried.kind == PartKind::Claim {
                 self.on_claim_outcome(shard, &carried, verdict.outcome);
             } else {
                 again.extend(self.on_part_outcome(context, shard, carried, verdict.outcome));
@@ -368,6 +367,8 @@ impl IngestDispatcher {
     ) -> Option<QueuedShardBatch> {
         let request = carried.request;
         let failure = match outcome {
+            // This attempt has counted the refused records already.
+            SubBatchOutcome::KnownInPart { .. } if carried.kind == PartKind::Refusal => None,
             SubBatchOutcome::Stored { .. } => None,
             SubBatchOutcome::Conflict if self.record_item_outcome(&carried, BulkOutcome::Duplicate) => {
                 self.effects.push(Effect::Duplicate);
@@ -399,6 +400,13 @@ impl IngestDispatcher {
                     && context.cluster.supports_partial_batches()
                 {
                     return Some(QueuedShardBatch { allow_partial: true, ..carried });
+                }
+                let is_followed = carried.part.sequence.is_some_and(|sequence| sequence.reaches.is_none());
+                // Otherwise the later parts get other keys, and a producer's retry that the limit admits would store them again.
+                if let Some(batch) = batch.as_ref().filter(|_| open.allow_partial && is_followed) {
+                    open.refuse_whole(batch);
+                    let part = SubBatch { batch: Bytes::new(), streams_max: None, sequence: None, ..carried.part };
+                    return Some(QueuedShardBatch { part, kind: PartKind::Refusal, ..carried });
                 }
                 open.refused_parts.entry((carried.part.key, shard)).or_insert(carried.part.part);
                 // Count the batch's streams as rejected only if each is known to be over the tenant's stream limit. Otherwise fail the

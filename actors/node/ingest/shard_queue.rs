@@ -22,10 +22,16 @@ pub(super) struct QueuedShardBatch {
     pub(super) allow_partial: bool,
     /// Whether an earlier send of this batch, within the same request, may already have stored it.
     pub(super) is_resent: bool,
-    /// Whether `part` is a claim instead of records.
-    pub(super) is_claim: bool,
-    /// Whether `part` only names the streams of its request's other parts.
-    pub(super) is_admission: bool,
+    pub(super) kind: PartKind,
+}
+
+/// The shard command that a part needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PartKind {
+    Records,
+    Claim,
+    Admission,
+    Refusal,
 }
 
 /// The record batches (parts) waiting to be sent to one shard's leader, in arrival order.
@@ -118,7 +124,7 @@ impl ShardSendQueue {
     }
 
     /// Removes the oldest parts that fit in `bytes_max` (at least one) and returns them with the encoded entry. Parts that may be stored
-    /// partially never share an entry with parts that may not, and claims, admissions and parts with a sequence each have their own.
+    /// partially never share an entry with parts that may not, and each kind and the parts with a sequence have their own.
     ///
     /// # Panics
     /// If the queue is empty.
@@ -127,9 +133,7 @@ impl ShardSendQueue {
         while let Some(next) = self.waiting.first_entry() {
             let size = next.get().part.bytes();
             let full = bytes + size > bytes_max || carried.len() == limits::SUB_BATCHES_MAX;
-            let kind = |batch: &QueuedShardBatch| {
-                (batch.is_claim, batch.is_admission, batch.allow_partial, batch.part.sequence.is_some())
-            };
+            let kind = |batch: &QueuedShardBatch| (batch.kind, batch.allow_partial, batch.part.sequence.is_some());
             let differs = carried.first().is_some_and(|first| kind(first) != kind(next.get()));
             if (full || differs) && !carried.is_empty() {
                 break;
@@ -140,8 +144,9 @@ impl ShardSendQueue {
         }
         let parts: Vec<SubBatch> = carried.iter().map(|carried| carried.part.clone()).collect();
         let encode = match &carried[0] {
-            QueuedShardBatch { is_claim: true, .. } => Command::encode_claims,
-            QueuedShardBatch { is_admission: true, .. } => Command::encode_admissions,
+            QueuedShardBatch { kind: PartKind::Claim, .. } => Command::encode_claims,
+            QueuedShardBatch { kind: PartKind::Admission, .. } => Command::encode_admissions,
+            QueuedShardBatch { kind: PartKind::Refusal, .. } => Command::encode_refusals,
             QueuedShardBatch { part: SubBatch { sequence: Some(_), .. }, .. } => Command::encode_sequenced_batch,
             QueuedShardBatch { allow_partial: true, .. } => Command::encode_partial_batch,
             QueuedShardBatch { .. } => Command::encode_batch,
@@ -166,15 +171,7 @@ mod tests {
             batch: vec![0; bytes].into(),
             sequence: None,
         };
-        QueuedShardBatch {
-            sequence,
-            request: sequence,
-            part,
-            allow_partial,
-            is_resent: false,
-            is_claim: false,
-            is_admission: false,
-        }
+        QueuedShardBatch { sequence, request: sequence, part, allow_partial, is_resent: false, kind: PartKind::Records }
     }
 
     #[test]
