@@ -13,6 +13,7 @@
 
 pub mod api;
 pub mod error;
+mod feed;
 pub mod groups;
 pub mod login;
 pub mod offset_base;

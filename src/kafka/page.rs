@@ -4,12 +4,13 @@
 //! the key, and the fields as headers.
 
 use millpond_base::label::{Labels, sent_name};
-use millpond_decode::protocol::kafka::{
-    BatchWriter, Header, Message, Payload, StoredMessage, StoredRecord, with_sent_bytes,
-};
+use millpond_decode::protocol::kafka::{BatchWriter, Header, Message, Payload, StoredMessage, StoredRecord};
+use millpond_query::QueryError;
+use millpond_query::ast::PipelineStage;
 use millpond_query::partial::{PartialRecord, PartialRecords};
-use millpond_query::plan::STORED_PREFIX;
+use millpond_query::pipeline::LogPipeline;
 
+use crate::feed;
 use crate::offset_base::OffsetBase;
 
 /// The room for one partition in a response.
@@ -32,23 +33,29 @@ pub struct Page<B = Vec<u8>> {
 }
 
 /// What a consumer reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     Topic,
-    Feed,
-    /// A feed with stages during an upgrade. An older shard returns neither the stored fields nor their order, so its bytes stay text.
-    FeedOfOlderShards,
+    /// Has the feed's stages if a record needs them.
+    Feed(Option<Box<LogPipeline>>),
+}
+
+impl Source {
+    /// Returns a feed whose query has found these records.
+    pub fn feed(found: &PartialRecords, stages: &[PipelineStage]) -> Result<Self, QueryError> {
+        let stages = found.records.iter().any(feed::has_exceptions).then(|| LogPipeline::new(stages).map(Box::new));
+        stages.transpose().map(Self::Feed)
+    }
 }
 
 /// Encodes as many records as fit in `limit`.
-pub fn encode(found: &PartialRecords, source: Source, base: OffsetBase, limit: PageLimit) -> Page {
+pub fn encode(found: &PartialRecords, source: &Source, base: OffsetBase, limit: PageLimit) -> Page {
     encode_from(found, 0, (source, &keys(found, source)), base, limit)
 }
 
 /// Encodes the records that `first` had no room for, as pages of `bytes` for later responses.
 pub fn encode_rest(
     found: &PartialRecords,
-    source: Source,
+    source: &Source,
     base: OffsetBase,
     first: &Page,
     bytes: usize,
@@ -63,11 +70,11 @@ pub fn encode_rest(
 }
 
 /// Returns a feed's key for each stream.
-fn keys(found: &PartialRecords, source: Source) -> Vec<String> {
+fn keys(found: &PartialRecords, source: &Source) -> Vec<String> {
     found
         .streams
         .iter()
-        .filter(|_| source != Source::Topic)
+        .filter(|_| matches!(source, Source::Feed(_)))
         .map(|stream| Labels::new(stream.labels.iter().cloned()).to_string())
         .collect()
 }
@@ -76,7 +83,7 @@ fn keys(found: &PartialRecords, source: Source) -> Vec<String> {
 fn encode_from(
     found: &PartialRecords,
     first: usize,
-    (source, keys): (Source, &[String]),
+    (source, keys): (&Source, &[String]),
     base: OffsetBase,
     limit: PageLimit,
 ) -> Page {
@@ -86,33 +93,23 @@ fn encode_from(
     let capacity = sizes.try_fold(0, |sum, size| Some(sum + size).filter(|sum| *sum < limit.bytes));
     let mut writer = BatchWriter::new(None, capacity.unwrap_or(limit.bytes));
     let mut page = Page { batches: Vec::new(), messages: 0, sent_through: None, next: found.next };
-    for PartialRecord { stream, offset, timestamp, line, metadata, parsed } in records {
+    for record @ PartialRecord { stream, offset, timestamp, line, metadata, parsed } in records {
         let bytes_max = if limit.is_first && page.messages == 0 { usize::MAX } else { limit.bytes };
         let mut push = |message: &Message<'_>| writer.push(base.of_message(*offset), message, bytes_max);
         let milliseconds = timestamp.div_euclid(1_000_000);
-        let fits = if source != Source::Topic {
-            let stored = parsed
-                .iter()
-                .map_while(|(name, value)| Some((name.strip_prefix(STORED_PREFIX)?.to_owned(), value.clone())));
-            let stored = Vec::from_iter(stored);
+        let labels = found.streams.get(*stream as usize).map_or(&[][..], |stream| &stream.labels);
+        // During an upgrade, an older shard may have run the stages. Their output does not tell which of its text stands for bytes.
+        let fits = if let Source::Feed(Some(stages)) = source
+            && (record.is_unprocessed() || stages.has_only_leading_filters() && feed::has_exceptions(record))
+        {
+            feed::with_message(stages, &Labels::new(labels.iter().cloned()), record, push)
+        } else if let Source::Feed(_) = source {
+            let fields = metadata.iter().chain(parsed);
             headers.clear();
-            headers.extend(
-                metadata
-                    .iter()
-                    .chain(&parsed[stored.len()..])
-                    .map(|(name, value)| (sent_name(name).as_bytes(), Some(value.as_bytes()))),
-            );
+            headers.extend(fields.map(|(name, value)| (sent_name(name).as_bytes(), Some(value.as_bytes()))));
             let (key, value) = (keys.get(*stream as usize).map(String::as_bytes), Some(line.as_bytes()));
-            let sent_line = stored.last().is_none_or(|(name, _)| !name.is_empty()).then_some(line.as_str());
-            let fields = if stored.is_empty() && source == Source::Feed { metadata } else { &stored };
-            with_sent_bytes(
-                &Message { timestamp: milliseconds, key, value, headers: &headers },
-                sent_line,
-                fields,
-                push,
-            )
+            push(&Message { timestamp: milliseconds, key, value, headers: &headers })
         } else if let Some(payload) = Payload::of_fields(metadata) {
-            let labels = found.streams.get(*stream as usize).map_or(&[][..], |stream| &stream.labels);
             let value = payload.encode(&StoredRecord { timestamp: *timestamp, labels, line, fields: metadata });
             push(&Message { timestamp: milliseconds, value: Some(&value), ..Message::default() })
         } else {
@@ -147,14 +144,15 @@ mod tests {
         let found =
             PartialRecords { records: [3, 9, 1 << 40].map(record).into(), next: 1 << 41, ..PartialRecords::default() };
         let page = |bytes, is_first| {
-            let page = encode(&found, Source::Topic, OffsetBase(7), PageLimit { bytes, is_first });
+            let page = encode(&found, &Source::Topic, OffsetBase(7), PageLimit { bytes, is_first });
             assert!(is_first || page.batches.len() <= bytes);
             (page.messages, page.sent_through, page.next)
         };
         assert_eq!([page(10, false), page(10, true)], [(0, None, 3), (1, Some(4), 9)]);
         assert_eq!([page(400, false), page(500, false)], [(2, Some(10), 1 << 40), (3, Some((1 << 40) + 1), 1 << 41)]);
-        let first = encode(&found, Source::Feed, OffsetBase(7), PageLimit { bytes: 10, is_first: true });
-        let rest = encode_rest(&found, Source::Feed, OffsetBase(7), &first, 10).map(|page| (page.messages, page.next));
+        let first = encode(&found, &Source::Feed(None), OffsetBase(7), PageLimit { bytes: 10, is_first: true });
+        let rest =
+            encode_rest(&found, &Source::Feed(None), OffsetBase(7), &first, 10).map(|page| (page.messages, page.next));
         assert_eq!(rest.collect::<Vec<_>>(), [(1, 1 << 40), (1, 1 << 41)]);
     }
 }

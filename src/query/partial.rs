@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use millpond_base::id::{NodeId, RaftIndex, ShardId};
-use millpond_base::label::Labels;
+use millpond_base::label::{KAFKA_ENCODING_FIELD, Labels};
 use millpond_base::limits::PARTIAL_BYTES_MAX;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -46,6 +46,21 @@ pub struct PartialRecord {
     /// Labels extracted or set by the pipeline, sorted by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub parsed: NameValuePairs,
+}
+
+/// The only parsed label of an unprocessed record. No stage can set it.
+pub(crate) const UNPROCESSED: (&str, &str) = ("\0", "");
+
+impl PartialRecord {
+    /// Returns true for a record that has passed the pipeline, but has its stored line, labels and metadata.
+    pub fn is_unprocessed(&self) -> bool {
+        matches!(&self.parsed[..], [(name, _)] if name == UNPROCESSED.0)
+    }
+}
+
+/// Returns true for a field which says that its Kafka message has other values than text.
+pub fn lists_kafka_exceptions(name: &str, value: &str) -> bool {
+    name == KAFKA_ENCODING_FIELD && value.contains('=')
 }
 
 /// The stream of a matching record, with its labels after the pipeline has run.

@@ -205,13 +205,10 @@ pub struct OffsetQuery {
 }
 
 impl OffsetQuery {
-    /// This `since` excludes nothing, and asks for [`STORED_PREFIX`]. A field of its own would make older nodes reject the request.
-    pub const WITH_STORED: Option<i64> = Some(i64::MIN);
+    /// This `since` excludes nothing, and asks for matching Kafka messages with binary or null values to stay
+    /// [unprocessed](crate::partial::PartialRecord::is_unprocessed). A field of its own would make older nodes reject the request.
+    pub const FOR_FEED: Option<i64> = Some(i64::MIN);
 }
-
-/// A Kafka message's bytes cannot be restored from the fields that a pipeline has left. On request, its parsed labels therefore begin with
-/// its stored fields, under this prefix, which no label has. The prefix by itself follows them if the pipeline has changed the line.
-pub const STORED_PREFIX: char = '\0';
 
 /// The operation that a shard request performs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

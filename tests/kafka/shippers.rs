@@ -198,6 +198,10 @@ async fn a_feed_keeps_binary_values_on_every_node_whatever_its_query_does_to_the
         ("kept", "keep header_a, header_raw_id", binary, 0),
         ("parsed", "logfmt", binary, 1),
         ("formatted", "line_format `{{.header_a}}`", text, 1),
+        ("renamed", "label_format header_raw=header_raw_id, header_zero=header_z", binary, 1),
+        ("null", "line_format `{{.header_z}}`", None, 1),
+        ("filtered", r#"header_raw_id =~ "ÿ.*" | line_format `{{.header_raw_id}}`"#, binary, 1),
+        ("mixed", "pattern `<_> error <end>` | line_format `Ã{{.end}}{{.header_a}}`", Some(b"\xc3\x83\xc3\xc3\xa9"), 1),
     ];
     for (name, stage, value, nulls) in feeds {
         let query = format!("{{kafka_topic=`{TOPIC}`}} | {stage}");
@@ -241,6 +245,26 @@ async fn a_stream_beyond_the_limit_does_not_cost_the_other_records_of_its_otlp_b
         produce(&mut connection, "otlp_logs", &[&message(5_000, "later new"), &message(0, "later old")]).await;
     assert_eq!(refused, Err(ErrorCode::PolicyViolation as i16));
     assert_eq!(world.query(1, r#"{kafka_topic="otlp_logs"} |= "later""#).await, ["later old"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_retry_of_a_large_otlp_batch_repeats_nothing_although_the_stream_limit_was_raised() {
+    let (world, listener) = start("", "").await;
+    let (mut connection, node) = (listener.connect().await, world.url(1));
+    let message = |service: &str, records: usize| {
+        let resource = json!({"attributes": [{"key": "service.name", "value": {"stringValue": service}}]});
+        let logs = json!([{"logRecords": vec![json!({"body": {"stringValue": "x".repeat(100_000)}}); records]}]);
+        json!({"resourceLogs": [{"resource": resource, "scopeLogs": logs}]}).to_string()
+    };
+    produce(&mut connection, "otlp_logs", &[&message("old", 1)]).await.unwrap();
+    // The first two of its four parts have only the new stream.
+    let retried = batch_of(Some(Producer { id: 7, epoch: 0, sequence: 0 }), &[message("new", 9), message("old", 6)]);
+    for limit in ["1", "2"] {
+        world.run(&["tenant", "set", "fake", "--streams", limit, "--node", &node]).await;
+        let outcome = connection.produce("otlp_logs", 0, &retried).await.unwrap();
+        assert_eq!(outcome, Err(ErrorCode::PolicyViolation as i16));
+        assert_eq!(values(&mut connection, "otlp_logs").await.len(), 7);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -65,6 +65,8 @@ async fn stored_messages_offsets_and_feeds_are_served_and_their_backup_is_restor
     let mut connection = listener.connect().await;
     assert_eq!(consume(&mut connection, TOPIC, 0).await.unwrap(), stored);
     assert_eq!(values(&mut connection, "errors").await, ["error: sealed"]);
+    let headers = consume(&mut connection, "errors", 0).await.unwrap().remove(0).headers;
+    assert!(headers.contains(&("kafka_key".into(), stored[0].key.clone())), "{headers:?}");
     listener.wait_for_committed("billing", TOPIC, 1).await;
 
     let mut restored = TestCluster::prepare_single(1);

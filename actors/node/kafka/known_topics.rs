@@ -257,9 +257,14 @@ impl KafkaHandle {
         let (kafka, deadline) = (self.clone(), limits::KAFKA_TOPICS_FOUND_EVERY);
         let is_due = self.topics.with(&stored.value.tenant, |topics| {
             let is_due = topics.settles_at.is_none_or(|at| at <= Instant::now());
-            is_due.then(|| topics.settles_at = Some(Instant::now() + deadline))
+            if is_due {
+                topics.settles_at = Some(Instant::now() + deadline);
+            }
+            is_due
         });
-        let Some(()) = is_due else { return };
+        if !is_due {
+            return;
+        }
         let settle = spawn_for_request(async move {
             let (context, tenant) = (&kafka.context, &stored.value.tenant);
             if let Ok(found) = kafka.collectors_topic(tenant, deadline).await {

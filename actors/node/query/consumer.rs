@@ -10,6 +10,7 @@ use millpond_api::replicas::ReplicaPhase;
 use millpond_core::id::{RaftIndex, ShardId};
 use millpond_core::limits;
 use millpond_core::query::QueryError;
+use millpond_core::query::ast::PipelineStage;
 use millpond_core::query::partial::PartialRecords;
 use millpond_core::query::plan::{OffsetQuery, ShardOperation};
 use millpond_core::query::scheduler::QueryOrigin;
@@ -102,7 +103,7 @@ impl ConsumerReader {
 
     /// Returns the fence that a read from this offset would have now. Fails if retention has removed the offset.
     pub async fn fence(&self, shard: ShardId, from: u64) -> Result<RaftIndex, QueryError> {
-        Ok(self.read_up_to(0, shard, nothing_from(from), from, |_| ()).await?.1.fence)
+        Ok(self.read_up_to(0, shard, nothing_from(from), from, |_, _| ()).await?.1.fence)
     }
 
     /// Reads the matching records below `before`, which must not exceed the shard's end. Passes them to `encode` on a query thread.
@@ -113,20 +114,22 @@ impl ConsumerReader {
         before: u64,
         encode: impl FnOnce(&PartialRecords) -> T + Send + 'static,
     ) -> Result<T, QueryError> {
-        Ok(self.read_up_to(0, shard, query, before, encode).await?.0)
+        Ok(self.read_up_to(0, shard, query, before, |found, _| encode(found)).await?.0)
     }
 
     /// Like [`Self::read`], but if this node leads the shard, the records may take `bytes` even if that exceeds `PARTIAL_BYTES`.
+    /// `encode` also gets the stages that the shard has run.
     pub async fn read_up_to<T: Send + 'static>(
         &self,
         bytes: usize,
         shard: ShardId,
         mut query: OffsetQuery,
         before: u64,
-        encode: impl FnOnce(&PartialRecords) -> T + Send + 'static,
+        encode: impl FnOnce(&PartialRecords, &[PipelineStage]) -> T + Send + 'static,
     ) -> Result<(T, ConsumerReadInfo), QueryError> {
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
         choose_spelling(self.reader.context(), &mut query.logs, true)?;
+        let stages = query.logs.as_ref().map(|logs| logs.stages.clone()).unwrap_or_default();
         let extent = (self.extent)(OffsetRange { start: query.from.unwrap_or(0), end: before });
         let reader =
             self.new_reader().with_options(ReadOptions { extent, ..ReadOptions::default() }).with_result_bytes(bytes);
@@ -148,11 +151,11 @@ impl ConsumerReader {
             let mut records = found(partial)?;
             records.next = records.next.min(before);
             if records.records.is_empty() {
-                return Ok((encode(&records), info));
+                return Ok((encode(&records, &stages), info));
             }
             // Encoding frees the records, so it must not wait for memory on their account.
             let slice = self.new_reader().cost().acquire_slice(false).await?;
-            let encoded = run_in_slice(reader.context(), slice, move |_, _| encode(&records)).await;
+            let encoded = run_in_slice(reader.context(), slice, move |_, _| encode(&records, &stages)).await;
             encoded.map(|(encoded, ..)| (encoded, info)).ok_or(QueryError::Cancelled)
         };
         timeout_at(deadline, read).await.unwrap_or(Err(QueryError::Deadline))

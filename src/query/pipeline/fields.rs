@@ -385,6 +385,16 @@ impl<'a> RecordLabels<'a> {
         self.stream_changed.then(|| Labels::new(self.with_origin(LabelOrigin::Stream)))
     }
 
+    /// Returns the structured metadata as a result has it.
+    pub fn metadata(&self) -> Vec<(String, String)> {
+        let mut metadata = Vec::from_iter(self.with_origin(LabelOrigin::Metadata));
+        // Only the stored order tells whether 0.2.0 has numbered a field.
+        if metadata.iter().any(|(name, _)| split_number(name).is_some()) {
+            metadata.sort_by_cached_key(|(name, _)| self.precedence(name));
+        }
+        metadata.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
     /// Iterates over the labels of one origin, sorted by name.
     pub fn with_origin(&self, origin: LabelOrigin) -> impl Iterator<Item = (&str, &str)> + Clone {
         self.iter().filter(move |(.., of)| *of == origin).map(|(name, value, _)| (name, value))

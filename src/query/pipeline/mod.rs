@@ -321,6 +321,20 @@ impl LogPipeline {
         self.process(record.timestamp, &mut processed).then_some(processed)
     }
 
+    /// Like [`Self::run`], but no filter drops the record.
+    pub fn rewrite<'a>(&'a self, record: &PipelineInput<'a>) -> ProcessedRecord<'a> {
+        let mut processed = ProcessedRecord::new(record, self.spelling);
+        processed.fields.restore_names(&self.named);
+        // A filter may set the error labels.
+        for condition in &self.stored_filters {
+            condition.matches(&mut processed.fields);
+        }
+        for step in &self.steps {
+            step.run(record.timestamp, &mut processed, &self.named);
+        }
+        processed
+    }
+
     /// Like [`Self::run`], but leaves a dropped record as the filter saw it. Returns true if the record passes.
     #[inline]
     pub fn process<'a>(&'a self, timestamp: i64, record: &mut ProcessedRecord<'a>) -> bool {

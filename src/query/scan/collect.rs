@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use millpond_base::label::{KAFKA_ENCODING_FIELD, split_number};
 use millpond_base::mutant;
 use millpond_block::rows::{ColumnProjection, DecodedRows, RecordsSummary, Stream};
 use millpond_block::selection::RowSelection;
@@ -13,9 +12,11 @@ use millpond_block::selection::RowSelection;
 use super::chunk::OpenChunk;
 use super::{ChunkProgress, ScanControl, ScanControlFn};
 use crate::error::QueryError;
-use crate::partial::{NameValuePairs, PartialRecord, PartialRecords, PartialStream, pairs, pairs_bytes};
+use crate::partial::{
+    NameValuePairs, PartialRecord, PartialRecords, PartialStream, UNPROCESSED, lists_kafka_exceptions, pairs,
+    pairs_bytes,
+};
 use crate::pipeline::{ColumnarPlan, LabelOrigin, LogPipeline, PipelineInput, ProcessedRecord};
-use crate::plan::STORED_PREFIX;
 
 /// A conservative estimate of a record's encoded size, excluding its strings.
 const RECORD_BYTES: usize = 64;
@@ -63,8 +64,8 @@ pub(super) struct CollectOptions {
     pub(super) limit: usize,
     /// The estimated size at which the result is truncated.
     pub(super) bytes_max: usize,
-    /// See [`STORED_PREFIX`].
-    pub(super) with_stored: bool,
+    /// See [`crate::plan::OffsetQuery::FOR_FEED`].
+    pub(super) is_feed: bool,
 }
 
 struct CollectedRecord {
@@ -257,22 +258,18 @@ impl RecordCollector {
                 let record =
                     PipelineInput { timestamp, line: rows.line(row), labels: rows.stream(row), metadata: &metadata };
                 let Some(ProcessedRecord { line, fields, .. }) = pipeline.run(&record) else { continue };
-                let stream = match fields.stream() {
-                    None => *indexes[at].get_or_insert_with(|| self.index(&rows.streams()[at])),
-                    Some(labels) => self.index(&Stream { tenant: rows.streams()[at].tenant.clone(), labels }),
-                };
-                let mut parsed = owned(fields.with_origin(LabelOrigin::Parsed));
-                if self.options.with_stored && metadata.iter().any(|(name, _)| *name == KAFKA_ENCODING_FIELD) {
-                    let stored = metadata.iter().copied().chain((line != record.line).then_some(("", "")));
-                    parsed
-                        .splice(..0, stored.map(|(name, value)| (format!("{STORED_PREFIX}{name}"), value.to_owned())));
+                if self.options.is_feed && metadata.iter().any(|(name, value)| lists_kafka_exceptions(name, value)) {
+                    let stream = *indexes[at].get_or_insert_with(|| self.index(&rows.streams()[at]));
+                    let (metadata, parsed) = (owned(metadata.iter().copied()), owned([UNPROCESSED].into_iter()));
+                    CollectedRecord { key, offset, timestamp, stream, line: record.line.to_owned(), metadata, parsed }
+                } else {
+                    let stream = match fields.stream() {
+                        None => *indexes[at].get_or_insert_with(|| self.index(&rows.streams()[at])),
+                        Some(labels) => self.index(&Stream { tenant: rows.streams()[at].tenant.clone(), labels }),
+                    };
+                    let (metadata, parsed) = (fields.metadata(), owned(fields.with_origin(LabelOrigin::Parsed)));
+                    CollectedRecord { key, offset, timestamp, stream, line: line.into_owned(), metadata, parsed }
                 }
-                let mut metadata = owned(fields.with_origin(LabelOrigin::Metadata));
-                // Only the stored order tells whether 0.2.0 has numbered a field.
-                if metadata.iter().any(|(name, _)| split_number(name).is_some()) {
-                    metadata.sort_by_cached_key(|(name, _)| fields.precedence(name));
-                }
-                CollectedRecord { key, offset, timestamp, stream, line: line.into_owned(), metadata, parsed }
             };
             bytes += kept.bytes();
             count += 1;

@@ -288,7 +288,7 @@ fn record_collector(query: &LogQuery, dialect: Dialect) -> Result<RecordCollecto
         after: query.after.map(|(timestamp, offset)| order.key(timestamp, offset)),
         limit: query.limit as usize,
         bytes_max: PARTIAL_BYTES,
-        with_stored: false,
+        is_feed: false,
     };
     Ok(RecordCollector::new(wanted, LogPipeline::in_dialect(&query.logs.stages, dialect)?))
 }
@@ -305,7 +305,7 @@ fn offset_collector(
         after: None,
         limit: query.limit as usize,
         bytes_max: bytes.max(PARTIAL_BYTES),
-        with_stored: query.since == OffsetQuery::WITH_STORED,
+        is_feed: query.since == OffsetQuery::FOR_FEED,
     };
     Ok(RecordCollector::new(wanted, LogPipeline::new(stages)?))
 }

@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use millpond_core::access::Principal;
 use millpond_core::class::ErrorClass;
 use millpond_core::cluster::Catalogue;
-use millpond_core::id::{ClusterVersion, ShardId};
+use millpond_core::id::ShardId;
 use millpond_core::kafka::api::fetch::{FetchPosition, FetchRequest, Fetched};
 use millpond_core::kafka::error::ErrorCode;
 use millpond_core::kafka::offset_base::{OffsetBase, RepeatedOffsets};
@@ -323,22 +323,18 @@ impl Consumer {
         let records = (limit.bytes / self.message_bytes).clamp(RECORDS_PER_READ_MIN, limits::RECORDS_BY_OFFSET_MAX);
         let plan = self.ahead.plan(partition, records, page_bytes, self.reader.spare_bytes());
         let logs = Some(partition.topic.logs.clone());
-        let is_upgrading = self.port.kafka.context.state.cluster().version() < ClusterVersion::RECOVERY;
-        let source = match (is_feed, is_upgrading && !partition.topic.logs.stages.is_empty()) {
-            (false, _) => Source::Topic,
-            (true, false) => Source::Feed,
-            (true, true) => Source::FeedOfOlderShards,
-        };
-        let since = OffsetQuery::WITH_STORED.filter(|_| is_feed);
+        let since = OffsetQuery::FOR_FEED.filter(|_| is_feed);
         let query = OffsetQuery { logs, from: Some(*from), limit: plan.records as u32, since };
         let (before, base) = (cursor.end.unwrap_or(0).min(from + plan.offsets), self.base);
-        let read = self.reader.read_up_to(plan.bytes, partition.shard, query, before, move |found| {
+        let read = self.reader.read_up_to(plan.bytes, partition.shard, query, before, move |found, stages| {
+            let source = &if is_feed { Source::feed(found, stages)? } else { Source::Topic };
             let first = page::encode(found, source, base, limit);
             let rest = (plan.bytes > 0).then(|| page::encode_rest(found, source, base, &first, page_bytes));
             let rest = within(plan.bytes, rest.into_iter().flatten());
-            (first, rest, found.records.len(), found.next)
+            Ok::<_, QueryError>((first, rest, found.records.len(), found.next))
         });
-        let ((first, rest, messages, next), info) = read.await?;
+        let (encoded, info) = read.await?;
+        let (first, rest, messages, next) = encoded?;
         if Some(next) == cursor.end {
             self.ahead.forget(partition);
         } else {

@@ -39,8 +39,7 @@ use crate::runtime::supervision::{lock_unpoisoned, spawn_for_request};
 /// Finished partitions are forgotten once a connection has this many, or twice as many as were busy the last time.
 const PARTITIONS_KEPT_MIN: usize = 256;
 
-/// The number of variants of [`TopicFormat`].
-const FORMATS: usize = 3;
+const FORMATS: [TopicFormat; 3] = [TopicFormat::Raw, TopicFormat::Otlp, TopicFormat::Beats];
 
 const EXPIRED: &str =
     "the batch has waited beyond the producer's timeout, and is not stored; the tenant may be over its rate limit";
@@ -219,15 +218,11 @@ impl Shared {
                 || !result.refusals.is_empty() && queued.batch.header.count > 1;
             let is_wrong = matches!(result.status, IngestStatus::Conflict) || queued.formats_tried > 0 && is_unreadable;
             queued.formats_tried += usize::from(is_wrong);
-            if !is_wrong || queued.formats_tried >= FORMATS {
+            if !is_wrong || queued.formats_tried >= FORMATS.len() {
                 return result;
             }
             queued.batch.is_counted = true;
-            queued.batch.format = match queued.batch.format {
-                TopicFormat::Raw => TopicFormat::Otlp,
-                TopicFormat::Otlp => TopicFormat::Beats,
-                TopicFormat::Beats => TopicFormat::Raw,
-            };
+            queued.batch.format = FORMATS[(queued.batch.format as usize + 1) % FORMATS.len()];
         }
     }
 

@@ -22,7 +22,7 @@ use std::fmt::{Display, Write as _};
 
 use bytes::Bytes;
 pub(super) use millpond_base::label::KAFKA_ENCODING_FIELD as ENCODING_FIELD;
-use millpond_base::label::{NUMBER_MARK, Spelling, label_name, sent_name};
+use millpond_base::label::{NUMBER_MARK, Spelling, label_name};
 use millpond_base::limits::{KAFKA_LINE_BYTES_MAX, LABEL_NAME_BYTES_MAX};
 use millpond_base::record::{Record, SharedText};
 use millpond_base::routing::{FIELD_BYTES, record_cost};
@@ -206,7 +206,7 @@ fn within_limit(bytes: &[u8], limit: usize) -> &[u8] {
     &bytes[..bytes.len().min(limit + 1)]
 }
 
-fn latin1_len(bytes: &[u8]) -> usize {
+pub(super) fn latin1_len(bytes: &[u8]) -> usize {
     bytes.iter().map(|byte| char::from(*byte).len_utf8()).sum()
 }
 
@@ -278,29 +278,22 @@ impl<'a> StoredMessage<'a> {
     }
 }
 
-/// Restores the binary and null values in a feed's message, whose query may have dropped, reordered or changed the stored `fields`.
-/// `line` is the message's value, unless the query has rewritten it.
-pub fn with_sent_bytes<T>(
-    message: &Message<'_>,
-    line: Option<&str>,
+/// Returns a copy of a record in which `replace` has changed each value that was not sent as text. It gets `None` for a null.
+pub fn replace_non_text(
+    line: &str,
     fields: &[(String, String)],
-    read: impl FnOnce(&Message<'_>) -> T,
-) -> T {
-    if fields.iter().all(|(name, _)| name != ENCODING_FIELD) {
-        return read(message);
-    }
-    let (sent, mut headers) = (StoredMessage::new(0, line.unwrap_or_default(), fields), message.headers.to_vec());
-    let key = fields.iter().find(|(name, _)| name == KEY_FIELD).map(|field| (field, &sent.key));
-    let stored = fields.iter().filter(|(name, _)| header_name(name).is_some());
-    let stored = stored.zip(sent.headers.iter().map(|(_, value)| value)).chain(key);
-    for ((name, text), bytes) in stored.filter(|((_, text), bytes)| bytes.as_deref() != Some(text.as_bytes())) {
-        let name = label_name(sent_name(name));
-        let is_same = |(other, value): &&mut Header<'_>| {
-            *value == Some(text.as_bytes()) && label_name(&String::from_utf8_lossy(other)) == name
-        };
-        if let Some((_, value)) = headers.iter_mut().find(is_same) {
-            *value = bytes.as_deref();
-        }
-    }
-    read(&Message { value: line.map_or(message.value, |_| sent.value.as_deref()), headers: &headers, ..*message })
+    replace: impl Fn(Option<&str>) -> String,
+) -> (String, Vec<(String, String)>) {
+    let sent = StoredMessage::new(0, line, fields);
+    let copy = |text: &str, bytes: Option<&StoredBytes<'_>>| match bytes {
+        Some(None) => replace(None),
+        Some(Some(Cow::Owned(_))) => replace(Some(text)),
+        Some(Some(Cow::Borrowed(_))) | None => text.to_owned(),
+    };
+    let mut headers = sent.headers.iter().map(|(_, value)| value);
+    let field = |(name, text): &(String, String)| {
+        let bytes = if name == KEY_FIELD { Some(&sent.key) } else { header_name(name).and_then(|_| headers.next()) };
+        (name.clone(), copy(text, bytes))
+    };
+    (copy(line, Some(&sent.value)), fields.iter().map(field).collect())
 }

@@ -16,8 +16,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use self::batch::MessageReader;
 pub use self::batch::{BatchError, BatchHeader, BatchWriter, Header, Message, Producer};
 pub use self::compression::Compression;
-use self::message::RecordBuilder;
-pub use self::message::{StoredMessage, describes_encoding, keep_header_prefix, stable_cost, with_sent_bytes};
+use self::message::{RecordBuilder, latin1_len};
+pub use self::message::{StoredMessage, describes_encoding, keep_header_prefix, replace_non_text, stable_cost};
 pub use self::payload::{Payload, StoredRecord};
 use super::validate::{self, MetadataBuilder, RecordValidator, SentTimestamp};
 use super::{BodyPosition, DecodedRequest, MemoryReservationCallback, ProtocolError, TimestampBounds};
@@ -43,9 +43,8 @@ pub fn line_bytes_max(version: ClusterVersion) -> usize {
 /// Returns true if a raw message needs [`ClusterVersion::RECOVERY`]. A binary one is stored as Latin-1.
 fn was_too_large(message: &Message<'_>) -> bool {
     let value = message.value.unwrap_or_default();
-    let as_latin1 = || value.len() + value.iter().filter(|byte| !byte.is_ascii()).count();
     value.len() > LINE_BYTES_MAX
-        || value.len() > LINE_BYTES_MAX / 2 && str::from_utf8(value).is_err() && as_latin1() > LINE_BYTES_MAX
+        || value.len() > LINE_BYTES_MAX / 2 && str::from_utf8(value).is_err() && latin1_len(value) > LINE_BYTES_MAX
 }
 
 /// Decompresses and decodes the messages that follow `header`. Reserves memory through `reserve` before allocating it.
