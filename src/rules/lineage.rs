@@ -99,11 +99,30 @@ impl Predecessor {
     }
 
     fn leave_to(&self, origin: &mut RuleOrigin) {
-        // The ends of the shards are later than any predecessor, and a shard that one does not know is read from its start.
-        if let (Some(own), Some(earlier)) = (&mut origin.offsets, &self.offsets) {
-            *own = own.iter().zip(earlier).map(|(own, earlier)| *own.min(earlier)).collect();
-        }
+        origin.offsets = origin.offsets.as_deref().map(|own| self.rewind(own));
         origin.inherited = Some(origin.lineage().join(self.lineage));
+    }
+
+    /// Returns the offsets from which a rule reads what either of the two has left. A shard that one does not know is read from its start.
+    fn rewind(&self, own: &[u64]) -> Vec<u64> {
+        own.iter().zip(self.offsets.as_deref().unwrap_or(own)).map(|(own, earlier)| *own.min(earlier)).collect()
+    }
+
+    pub fn has_successor_in(&self, group: &StoredGroup) -> bool {
+        group.origins.iter().any(|origin| origin.succeeds == Some(self.id))
+    }
+
+    /// Returns true for a match rule that was added just before this one is removed, and looked unrelated then.
+    pub fn has_heir(&self, Rule { origin, likeness, .. }: &Rule) -> bool {
+        likeness.query == self.likeness.query
+            && self.is_recent(origin.since)
+            && origin.offsets.as_deref().is_some_and(|own| self.rewind(own) != own)
+    }
+
+    /// Makes an heir read the matches that this rule has collected.
+    pub fn hand_over(&self, heir: &Rule, state: &mut RuleState) {
+        state.offsets = state.offsets.as_deref().or(heir.origin.offsets.as_deref()).map(|own| self.rewind(own));
+        state.generation += 1;
     }
 }
 
@@ -157,7 +176,10 @@ impl Predecessors {
     /// Returns the rules with this query that a new one most likely stands for. Of equally similar ones,
     /// that is the last to have gone. In doubt it stands for several, and repeats rather than skips.
     fn of(&self, new: Likeness, now: i64) -> Vec<&Predecessor> {
-        let gone = self.removed.iter().chain(self.earlier.iter().filter(|it| it.is_recent(now))).map(|it| (it, true));
+        // A record is stored before the change of its group, which may then fail.
+        let is_gone = |it: &&Predecessor| self.removed.iter().chain(&self.others).all(|living| living.id != it.id);
+        let earlier = self.earlier.iter().filter(|it| it.is_recent(now) && it.likeness.query == new.query);
+        let gone = self.removed.iter().chain(earlier.filter(is_gone)).map(|it| (it, true));
         let all = gone.chain(self.others.iter().map(|it| (it, false))).filter(|(it, _)| it.likeness.query == new.query);
         let mut candidates = Vec::from_iter(all);
         // A successor with other settings may notify other receivers.

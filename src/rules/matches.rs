@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use millpond_base::id::ShardId;
 use millpond_base::label::numbered_field;
 use millpond_base::limits;
-use millpond_base::time::nanos;
 use millpond_query::merge::ResultRecord;
 use millpond_query::pipeline::is_key_of;
 use serde::{Deserialize, Serialize};
@@ -106,9 +105,8 @@ impl MatchBatch {
         self.offsets[shard.0 as usize] = from.max(next);
     }
 
-    /// Returns one transition per label set, for a notification at `at` that follows one at `previous`.
-    pub fn transitions(&self, rule: &Rule, previous: i64, at: i64, external: &External) -> Vec<Transition> {
-        let is_after_quiet = at - previous >= nanos(limits::ALERT_REMINDER_EVERY);
+    /// Returns one transition per label set, for a notification at `at`.
+    pub fn transitions(&self, rule: &Rule, is_after_quiet: bool, at: i64, external: &External) -> Vec<Transition> {
         let mut alerts: BTreeMap<LabelMap, (LabelMap, MatchedRecords)> = BTreeMap::new();
         for (series, matched) in &self.groups {
             let mut labels =

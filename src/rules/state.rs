@@ -49,6 +49,9 @@ pub struct RuleState {
     pub offsets: Option<Vec<u64>>,
     /// The time of the last notification to receivers.
     pub notified_at: i64,
+    /// Who those were. Older builds do not store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notified: Option<Vec<String>>,
     /// Oldest first.
     pub outbox: Vec<Notification>,
 }
@@ -88,16 +91,9 @@ impl RuleState {
             alerts: Vec::new(),
             offsets: None,
             notified_at: 0,
+            notified: None,
             outbox: Vec::new(),
         }
-    }
-
-    /// Follows an edit of the rule. Other receivers do not know of its firing alerts, so they are due for a reminder.
-    pub fn set_rule(&mut self, rule: RuleIdentity) {
-        if rule.receivers != self.rule.receivers && self.firing().next().is_some() {
-            self.notified_at = 0;
-        }
-        self.rule = rule;
     }
 
     /// Returns the firing alerts of a metric rule.
@@ -109,6 +105,12 @@ impl RuleState {
     pub fn needs_reminder(&self, at: i64) -> bool {
         self.firing().next().is_some()
             && (self.ended_silence(at).is_some() || at - self.notified_at >= nanos(limits::ALERT_REMINDER_EVERY))
+    }
+
+    /// Returns true if an alert was announced without one of `receivers`, because the rule or the cluster file has changed since.
+    pub fn has_new_receiver(&self, receivers: &[&str]) -> bool {
+        let has_new = |known: &Vec<String>| receivers.iter().any(|name| known.iter().all(|known| known != name));
+        self.notified.as_ref().is_some_and(has_new) && self.firing().any(|it| it.fired_at <= Some(self.notified_at))
     }
 
     /// Returns the silence if it has ended since the last notification.
@@ -127,9 +129,9 @@ impl RuleState {
         let Evaluated { at, alerts, offsets, transitions } = evaluated;
         let previous = self.generation;
         (self.evaluated_at, self.alerts, self.offsets) = (at, alerts, offsets);
-        // A chat message shows only the changed alerts, so those that a silence has kept back need a reminder of their own.
+        // A chat message shows only the changed alerts, so those that it has never shown need a reminder of their own.
         let hides = |silence: Silence| self.firing().filter_map(|alert| alert.fired_at).any(|at| silence.covers(at));
-        let has_unannounced = self.ended_silence(at).is_some_and(hides);
+        let has_unannounced = self.ended_silence(at).is_some_and(hides) || self.has_new_receiver(receivers);
         for transitions in transitions.chunk_by(|one, next| one.at == next.at) {
             // The alerts are those of the last evaluation, so only that can remind of them.
             let is_reminder = transitions[0].at == at && !has_unannounced && self.needs_reminder(at);
@@ -156,7 +158,7 @@ impl RuleState {
         let mut owed = BTreeSet::new();
         if is_reminder || transitions.iter().any(|transition| transition.change.is_notified()) {
             owed.extend(receivers.iter().map(|name| Destination::Receiver((*name).to_owned())));
-            self.notified_at = at;
+            (self.notified_at, self.notified) = (at, Some(receivers.iter().map(|name| (*name).to_owned()).collect()));
         }
         owed.extend((!transitions.is_empty()).then_some(Destination::History));
         if !owed.is_empty() {

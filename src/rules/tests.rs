@@ -62,6 +62,19 @@ fn statuses(state: &RuleState, kind: ReceiverKind) -> Vec<(String, AlertStatus)>
 }
 
 #[test]
+fn a_new_chat_receiver_learns_of_an_earlier_alert_although_another_fires_at_that_time() {
+    let rule = rule(&format!("expr: '{COUNT}'"));
+    let mut state = RuleState::new(rule.identity.clone());
+    let (mut alerts, at) = (Vec::new(), MINUTE);
+    let transitions = advance(&mut alerts, &rule, at, samples(&["a"]), &External::default()).unwrap();
+    state.record(Evaluated { at, alerts, offsets: None, transitions }, &["old"], usize::MAX).unwrap();
+    evaluate(&mut state, &rule, 2, &["a", "b"]);
+    state.acknowledge(&Destination::Receiver("ops".into()), 2);
+    assert!(statuses(&state, ReceiverKind::Slack).iter().any(|(app, _)| app == "a"));
+    assert!(!state.has_new_receiver(&["ops"]));
+}
+
+#[test]
 fn a_bad_rule_is_rejected_with_its_line_and_reason() {
     for (rule, line, why) in [
         ("alert: A\n    expr: sum(rate({a=`b`}[1m])", 5, "`expr`: parse error"),
@@ -323,8 +336,11 @@ fn a_match_rule_counts_every_record_however_many_label_sets_there_are() {
         parsed: Vec::new(),
     };
     batch.add(&["app".to_owned()], ShardId(2), &(0..1_000).map(record).collect::<Vec<_>>(), 1_005);
-    let alerts: Vec<_> =
-        batch.transitions(&rule, 0, 0, &External::default()).into_iter().map(|transition| transition.alert).collect();
+    let alerts: Vec<_> = batch
+        .transitions(&rule, false, 0, &External::default())
+        .into_iter()
+        .map(|transition| transition.alert)
+        .collect();
     assert_eq!((batch.offsets, alerts.iter().map(|alert| alert.value).sum::<f64>()), (vec![0, 0, 1_005], 1_000.0));
     assert_eq!(alerts.iter().filter(|alert| alert.labels.contains_key(OVERFLOW_LABEL)).count(), 1);
     let newest = &alerts[0].matched.as_ref().unwrap().newest;

@@ -214,6 +214,38 @@ async fn a_new_receiver_of_a_rule_learns_of_its_firing_alert() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_default_receiver_learns_of_an_alert_that_fired_before_it_was_configured() {
+    let (receivers, mut world) = (Receivers::start().await, single_node("").await);
+    world.put_group(1, &group("g", &[json!({"alert": "Down", "expr": "vector(1)"})])).await;
+    wait_until("the alert fires", WAIT_TIMEOUT, async || {
+        let report = world.get(1, RULES_PATH).await.text();
+        report.contains("\"firing\"").then_some(()).ok_or(report)
+    })
+    .await;
+    world.cluster.set_cluster_settings(&receivers.table("chat", "slack")).unwrap();
+    world.run(&["config", "reload", "--node", &world.url(1)]).await;
+    receivers.wait_for_text("chat", "Down").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn groups_that_read_each_others_samples_go_on_after_more_downtime_than_they_make_up_for() {
+    let receivers = Receivers::start().await;
+    let mut world = single_node(&format!("[alerts]\nsender_wait = '0s'\n{}", receivers.table("hook", "webhook"))).await;
+    let samples =
+        |metric: &str| format!("sum(count_over_time({{service_name=`millpond-metrics`, metric=`{metric}`}}[1h]))");
+    for (own, other) in [("a", "b"), ("b", "a")] {
+        let rules = [json!({"record": own, "expr": format!("{} or vector(1)", samples(other))})];
+        world.put_group(1, &json!({"name": own, "interval": "10m", "rules": rules})).await;
+    }
+    let alert = json!({"alert": "Recorded", "expr": format!("{} > 3", samples("a"))});
+    world.put_group(1, &json!({"name": "alert", "interval": "10m", "rules": [alert]})).await;
+    world.cluster.node(1).kill().unwrap();
+    world.shift_clock(1, 2 * 3600);
+    world.start_node(1).await;
+    receivers.wait_for_text("hook", "Recorded").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_an_outage_a_rule_does_not_overtake_the_one_that_records_its_samples() {
     let receivers = Receivers::start().await;
     let mut world = single_node(&format!("[alerts]\nsender_wait = '0s'\n{}", receivers.table("hook", "webhook"))).await;

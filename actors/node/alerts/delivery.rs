@@ -240,10 +240,10 @@ impl Delivery {
         }
         let config = self.term.alerts.context.config();
         let is_alike = |other: &&RuleIdentity| {
-            (&other.tenant, &other.name) == (&rule.tenant, &rule.name)
+            other.name == rule.name
                 && config.cluster.alerts.selected(&other.tenant, &other.receivers).contains(&receiver)
         };
-        for other in table.rules.values().map(|other| &other.identity).filter(is_alike) {
+        for other in table.rules_of(&rule.tenant).map(|other| &other.identity).filter(is_alike) {
             let state = self.term.state(other)?;
             let firing = BTreeSet::from_iter(state.firing().map(|alert| &alert.labels));
             message.alerts.retain(|(alert, _)| !firing.contains(&alert.labels));

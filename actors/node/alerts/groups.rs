@@ -166,7 +166,9 @@ impl AlertsHandle {
             if mode == PutMode::Restore {
                 return Ok(Some(command));
             }
-            self.within_memory(&group.tenant, Some(key.clone()), move || Rule::all_of(&new).map(drop)).await?;
+            let compile = move || Rule::all_of(&new).map(|_| new);
+            let new = self.within_memory(&group.tenant, Some(key.clone()), compile).await?;
+            self.hand_over(&table, (&group, Some(&new)), &removed).await?;
             self.note_removed(&group, &removed).await?;
             Ok(Some(cluster.within_quota([group.tenant.clone()], command)))
         };
@@ -246,6 +248,7 @@ impl AlertsHandle {
             }
             let table = self.table(cluster.catalogue()).await?;
             let predecessors = self.predecessors((cluster.catalogue(), &table), group, None).await?;
+            self.hand_over(&table, (group, None), &predecessors.removed).await?;
             self.note_removed(group, &predecessors.removed).await?;
             Ok(Some(stored.remove()))
         };

@@ -3,15 +3,22 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use millpond_core::cluster::{Catalogue, ClusterState};
+use millpond_core::cluster::{Catalogue, ClusterState, UndecodableObject};
 use millpond_core::rules::lineage::{Likeness, Predecessor, Predecessors, RemovedRules};
 use millpond_core::rules::rule::{Rule, RuleIdentity};
 use millpond_core::rules::state::RuleState;
 use millpond_core::rules::stored::{Checkpoint, OwnedGroup, StoredGroup, tenant_prefix};
 
 use super::table::RuleTable;
+use super::term::state_in;
 use super::{AlertsHandle, RuleFailure};
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
+
+fn removed_rules(catalogue: &Catalogue, tenant: &str) -> Result<Vec<RemovedRules>, UndecodableObject> {
+    let prefix = tenant_prefix(tenant);
+    let stored = catalogue.list::<RemovedRules>(&prefix).filter_map(|(name, ..)| catalogue.get(name).transpose());
+    stored.map(|stored| Ok(stored?.value)).collect()
+}
 
 impl AlertsHandle {
     /// Returns the rules that matter when `group` is replaced with `new`, or deleted.
@@ -30,7 +37,7 @@ impl AlertsHandle {
         let is_other = |rule: &&Arc<Rule>| {
             queries.contains(&rule.likeness.query) && removed.iter().all(|removed| !Arc::ptr_eq(removed, rule))
         };
-        let others = Vec::from_iter(table.rules.values().filter(is_other));
+        let others = Vec::from_iter(table.rules_of(tenant).filter(is_other));
 
         // An evaluator that does not answer is being replaced by one that begins at the checkpoint.
         let statuses = if removed.iter().chain(&others).all(|rule| rule.is_match_rule()) {
@@ -47,18 +54,41 @@ impl AlertsHandle {
             let state = catalogue.get::<RuleState>(id)?.map(|stored| stored.value);
             Ok::<_, CatalogueError>(Predecessor::of(rule, state.as_ref(), through, now))
         };
-        let mut earlier = Vec::new();
-        for (name, ..) in catalogue.list::<RemovedRules>(&tenant_prefix(tenant)).filter(|_| !queries.is_empty()) {
-            earlier.extend(catalogue.get::<RemovedRules>(name)?.into_iter().flat_map(|it| it.value.needed(now)));
-        }
+        let earlier = if queries.is_empty() { Vec::new() } else { removed_rules(catalogue, tenant)? };
         Ok(Predecessors {
             removed: removed.iter().map(describe).collect::<Result<_, _>>()?,
             others: others.iter().map(describe).collect::<Result<_, _>>()?,
-            earlier,
+            earlier: earlier.into_iter().flat_map(|rules| rules.needed(now)).collect(),
         })
     }
 
-    /// This comes before the change of the group. If that then fails, the rules are preferred to their record.
+    /// Gives the matches that removed rules have collected to their heirs, unless they have a successor in `new`.
+    pub(super) async fn hand_over(
+        &self,
+        table: &RuleTable,
+        (group, new): (&OwnedGroup, Option<&StoredGroup>),
+        removed: &[Predecessor],
+    ) -> Result<(), CatalogueError> {
+        let stays = |RuleIdentity { id, namespace, group: name, .. }: &RuleIdentity| {
+            (namespace, name) != (&group.namespace, &group.spec.name) || new.is_some_and(|new| new.has_rule(id))
+        };
+        let heirs =
+            Vec::from_iter(table.rules_of(&group.tenant).filter(|it| it.is_match_rule() && stays(&it.identity)));
+        for rule in removed.iter().filter(|rule| new.is_none_or(|new| !rule.has_successor_in(new))) {
+            let Some(heir) = heirs.iter().filter(|it| rule.has_heir(it)).max_by_key(|it| it.origin.since) else {
+                continue;
+            };
+            let decide = async |cluster: Arc<ClusterState>| {
+                let mut stored = state_in(cluster.catalogue(), &heir.identity)?;
+                rule.hand_over(heir, &mut stored.value);
+                Ok::<_, CatalogueError>(Some(stored.replace(&stored.value)))
+            };
+            update_catalogue(&self.context, self.context.state.cluster().current(), decide).await?;
+        }
+        Ok(())
+    }
+
+    /// This comes before the change of the group, so that a crash loses nothing.
     pub(super) async fn note_removed(&self, group: &OwnedGroup, removed: &[Predecessor]) -> Result<(), CatalogueError> {
         if removed.is_empty() {
             return Ok(());
@@ -82,17 +112,13 @@ impl AlertsHandle {
     /// still exists may do so at any time.
     pub(super) async fn notified_at(&self, catalogue: &Catalogue, rule: &Rule) -> Result<i64, RuleFailure> {
         let (table, RuleIdentity { id, tenant, name, .. }) = (self.table(catalogue).await?, &rule.identity);
-        let mut others = table.rules.values().filter(|other| other.is_match_rule()).map(|other| &other.identity);
-        if others.any(|other| other.id != *id && (&other.tenant, &other.name) == (tenant, name)) {
+        let mut others = table.rules_of(tenant).filter(|other| other.is_match_rule()).map(|other| &other.identity);
+        if others.any(|other| other.id != *id && other.name == *name) {
             return Ok(self.now());
         }
-        let (catalogue, prefix, likeness) = (catalogue.clone(), tenant_prefix(tenant), rule.likeness);
+        let (catalogue, own, likeness) = (catalogue.clone(), tenant.clone(), rule.likeness);
         let find = move || {
-            let mut last = None;
-            for (name, ..) in catalogue.list::<RemovedRules>(&prefix) {
-                last = last.max(catalogue.get::<RemovedRules>(name)?.and_then(|it| it.value.notified_at(likeness)));
-            }
-            Ok(last.unwrap_or(0))
+            Ok(removed_rules(&catalogue, &own)?.iter().filter_map(|it| it.notified_at(likeness)).max().unwrap_or(0))
         };
         self.compute(tenant, find).await?
     }

@@ -37,28 +37,32 @@ pub(super) async fn poll_ends(alerts: AlertsHandle, ends: watch::Sender<ShardEnd
 pub(super) async fn run(term: Arc<Term>, rule: Arc<Rule>, mut ends: watch::Receiver<ShardEnds>) {
     let mut pause = RetryPause::default();
     loop {
-        let Err(failure) = follow(&term, &rule, &mut ends, &mut pause).await;
+        let Err(failure) = follow(&term, &rule, &mut ends, &mut pause).await else { continue };
         term.set_health(&rule, Instant::now(), Some(&failure)).await;
         sleep(pause.next()).await;
     }
 }
 
-/// Continues from the stored offsets until a commit fails. Its outcome is then unknown, so the caller must start over.
+/// Continues from the stored offsets until somebody else changes them, or the outcome of a commit is unknown. The caller must then start over.
 async fn follow(
     term: &Term,
     rule: &Rule,
     ends: &mut watch::Receiver<ShardEnds>,
     pause: &mut RetryPause,
-) -> Result<std::convert::Infallible, RuleFailure> {
+) -> Result<(), RuleFailure> {
     // This task lasts as long as its rule, so it does not keep the waiting notifications decoded.
     let load = || term.state(&rule.identity).map(|state| RuleState { outbox: Vec::new(), ..state });
-    let mut state = load()?;
+    let version = || term.catalogue().version_of::<RuleState>(&rule.identity.id);
+    let (mut checked, mut state) = (version(), load()?);
     let mut stored = state.offsets.clone().or_else(|| rule.origin.offsets.clone()).unwrap_or_default();
     let (mut batch, mut stored_at, mut lost) = (MatchBatch::new(stored.clone()), Instant::now(), None);
     let (mut deletes, mut has_turn) = (term.alerts.deletes_of(&rule.identity.tenant)?, false);
     loop {
         // The evaluator owns the sender, and stops this task before it drops that.
         drop(ends.changed().await);
+        if std::mem::replace(&mut checked, version()) != checked && load()?.generation != state.generation {
+            return Ok(());
+        }
         let (began, targets) = (Instant::now(), ends.borrow_and_update().clone());
         let mut failure =
             read(term, rule, &targets, &mut batch, state.evaluated_at.max(rule.origin.lineage().first)).await;
@@ -71,9 +75,10 @@ async fn follow(
         if (is_due || is_checkpoint) && !std::mem::replace(&mut has_turn, true) {
             term.pace(&rule.identity, batch.label_bytes()).await;
         }
-        let is_quiet = is_due && now - state.notified_at >= nanos(limits::ALERT_REMINDER_EVERY);
-        let notified_at =
-            if is_quiet { term.alerts.notified_at(&term.catalogue(), rule).await? } else { state.notified_at };
+        let is_long_ago = |at: i64| now - at >= nanos(limits::ALERT_REMINDER_EVERY);
+        let is_after_quiet = is_due
+            && is_long_ago(state.notified_at)
+            && is_long_ago(term.alerts.notified_at(&term.catalogue(), rule).await?);
         let earlier = std::mem::replace(&mut deletes, term.alerts.deletes_of(&rule.identity.tenant)?);
         if deletes != earlier {
             // The batch may have values of records that are deleted now, or lack those of a request that was cancelled.
@@ -100,7 +105,7 @@ async fn follow(
         }
         let (now, failing) = (term.alerts.now(), state.alerts.iter().filter(|alert| alert.is_failure()).cloned());
         let evaluated = if is_due {
-            let transitions = batch.transitions(rule, notified_at, now, &term.alerts.external());
+            let transitions = batch.transitions(rule, is_after_quiet, now, &term.alerts.external());
             let alerts = transitions.iter().map(|transition| transition.alert.clone()).chain(failing).collect();
             Evaluated { at: now, alerts, offsets: Some(batch.offsets.clone()), transitions }
         } else if is_checkpoint {

@@ -88,7 +88,7 @@ async fn recorded_through(term: &Term, group: &[Arc<Rule>], rule: &Arc<Rule>, no
     let read = SamplesRead::of(rule)?;
     let (table, own) = (term.alerts.table(&term.catalogue()).await.ok()?, &rule.identity);
     let is_awaited = |it: &&Arc<Rule>| {
-        (it.spec.is_recording && it.identity.tenant == own.tenant && it.identity.id != own.id)
+        (it.spec.is_recording && it.identity.id != own.id)
             && read.includes(&it.spec.name)
             && term.alerts.statuses.with(&it.identity.id, |status| status.is_failure_reported != Some(true))
     };
@@ -97,7 +97,7 @@ async fn recorded_through(term: &Term, group: &[Arc<Rule>], rule: &Arc<Rule>, no
         let (pending, _) = it.schedule.next(progress(term, it).0, now);
         pending - i64::from(earlier().any(|other| other.identity.id == it.identity.id))
     };
-    table.rules.values().filter(is_awaited).map(through).min()
+    table.rules_of(&own.tenant).filter(is_awaited).map(through).min()
 }
 
 pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool) {
@@ -160,7 +160,7 @@ async fn catch_up(term: &Term, rule: &Arc<Rule>, (until, now): (i64, i64)) -> Re
     let _slot =
         if rule.spec.is_recording { None } else { Some(term.evaluation_slots.acquire(&rule.identity.tenant).await) };
     let (mut state, id) = (term.state(&rule.identity)?, &rule.identity.id);
-    state.set_rule(rule.identity.clone());
+    state.rule = rule.identity.clone();
     let stored = Some(state.evaluated_at).filter(|at| !term.alerts.is_from_wrong_clock(*at));
     let mut through = progress(term, rule).0.max(stored.unwrap_or(0));
     let mut evaluated = Evaluated { alerts: state.alerts.clone(), ..Evaluated::default() };
@@ -181,10 +181,12 @@ async fn catch_up(term: &Term, rule: &Arc<Rule>, (until, now): (i64, i64)) -> Re
         through = at;
     }
     let values = evaluated.alerts.iter().map(|alert| (fingerprint(&alert.labels), alert.value)).collect();
-    let is_reminder_due = through > state.evaluated_at && state.needs_reminder(through);
+    let config = term.alerts.context.config();
+    let receivers = config.cluster.alerts.selected(&rule.identity.tenant, &rule.identity.receivers);
+    let is_reminder_due =
+        through > state.evaluated_at && (state.needs_reminder(through) || state.has_new_receiver(&receivers));
     let is_changed = !evaluated.transitions.is_empty() || alerts::differ(&evaluated.alerts, &state.alerts);
     // The state outlives a deleted rule until its samples are sent, so that every evaluator knows of them.
-    let config = term.alerts.context.config();
     let is_sent =
         rule.spec.is_recording && config.cluster.alerts.sample_receivers_of(&rule.identity.tenant).next().is_some();
     if is_changed || is_reminder_due || is_sent && state.generation == 0 {

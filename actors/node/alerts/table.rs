@@ -6,7 +6,7 @@ use std::sync::Arc;
 use millpond_core::cluster::Catalogue;
 use millpond_core::id::RaftIndex;
 use millpond_core::rules::rule::Rule;
-use millpond_core::rules::stored::{OwnedGroup, StoredGroup};
+use millpond_core::rules::stored::{OwnedGroup, StoredGroup, tenant_prefix};
 
 use super::{AlertsHandle, RuleFailure};
 use crate::context::compiled::{CompileError, CompiledCache, ObjectKey, Room};
@@ -58,6 +58,12 @@ pub struct RuleTable {
 }
 
 impl RuleTable {
+    pub(super) fn rules_of<'a>(&'a self, tenant: &'a str) -> impl Iterator<Item = &'a Arc<Rule>> {
+        let prefix = tenant_prefix(tenant);
+        let rules = self.rules.range(prefix.clone()..).take_while(move |(id, _)| id.starts_with(&prefix));
+        rules.map(|(_, rule)| rule).filter(move |rule| rule.identity.tenant == tenant)
+    }
+
     /// Compiles only the groups that have changed, or that have room now.
     fn updated(&self, catalogue: &Catalogue, cache: &CompiledCache<Vec<Arc<Rule>>>) -> Result<Self, RuleFailure> {
         let mut table = Self { version: catalogue.version::<StoredGroup>(), ..Self::default() };

@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use millpond_core::cluster::{Catalogue, CatalogueValue, ClusterCommand, ClusterState, QuotaKind, Versioned};
+use millpond_core::cluster::{
+    Catalogue, CatalogueValue, ClusterCommand, ClusterState, QuotaKind, UndecodableObject, Versioned,
+};
 use millpond_core::id::{ClusterVersion, RaftIndex};
 use millpond_core::limits;
 use millpond_core::rules::alerts::{Change, Transition};
@@ -153,7 +155,7 @@ impl Term {
                 room(cluster, &own, is_gaining && !has_quotas)?
             };
             let receivers = config.cluster.alerts.selected(&own.tenant, &own.receivers);
-            state.set_rule(own.clone());
+            state.rule = own.clone();
             let dropped = state.record(evaluated, &receivers, room);
             let dropped = dropped.map_err(|error| RuleFailure::Permanent(error.to_string()))?;
             Ok(Vec::from_iter(dropped.into_iter().flat_map(|notification| notification.owed)))
@@ -234,7 +236,7 @@ fn room(cluster: &ClusterState, rule: &RuleIdentity, needs_room: bool) -> Result
     Ok(room.max(limits::RULE_STATE_BYTES_KEPT))
 }
 
-fn state_in(catalogue: &Catalogue, rule: &RuleIdentity) -> Result<Versioned<RuleState>, RuleFailure> {
+pub(super) fn state_in(catalogue: &Catalogue, rule: &RuleIdentity) -> Result<Versioned<RuleState>, UndecodableObject> {
     let absent = || Versioned { name: rule.id.clone(), version: RaftIndex(0), value: RuleState::new(rule.clone()) };
     Ok(catalogue.get(&rule.id)?.unwrap_or_else(absent))
 }
