@@ -199,6 +199,7 @@ async fn a_feed_keeps_binary_values_on_every_node_whatever_its_query_does_to_the
         ("parsed", "logfmt", binary, 1),
         ("formatted", "line_format `{{.header_a}}`", text, 1),
         ("renamed", "label_format header_raw=header_raw_id, header_zero=header_z", binary, 1),
+        ("matched", "pattern `ÿ error <end>` | line_format `{{.end}}{{.header_a}}`", Some(b"\xc3\xc3\xa9"), 1),
         ("null", "line_format `{{.header_z}}`", None, 1),
         ("filtered", r#"header_raw_id =~ "ÿ.*" | line_format `{{.header_raw_id}}`"#, binary, 1),
         ("mixed", "pattern `<_> error <end>` | line_format `Ã{{.end}}{{.header_a}}`", Some(b"\xc3\x83\xc3\xc3\xa9"), 1),
