@@ -45,10 +45,8 @@ test("the Kafka view shows a group's lag, and a feed links to its lines", async 
   await button(groups, "Details").click();
   await expect(groups.locator(".partition").first().getByRole("cell")).toHaveText(["partition 0", "–", "1", "5", "2"]);
   await expectAccessible(page);
-  await page.screenshot({ path: "/tmp/ops_wide.png" }); // SHOT
 
   await page.setViewportSize({ width: 375, height: 700 });
-  await page.screenshot({ path: "/tmp/ops_phone.png" }); // SHOT
   expect(await page.locator("main").evaluate((box) => box.scrollWidth - box.clientWidth)).toBe(0);
   await link(region(page, "Feeds"), "Show lines").click();
   await expect(lines(page)).toHaveText(["error 3", "error 2", "error 1"]);
