@@ -71,7 +71,7 @@ impl Predecessor {
     /// `through` is the time through which the rule is known to be evaluated.
     pub fn of(rule: &Rule, state: Option<&RuleState>, through: i64, now: i64) -> Self {
         let Rule { origin, likeness, .. } = rule;
-        let stored = state.map_or(0, |state| state.evaluated_at).max(origin.lineage().first);
+        let stored = state.map_or(origin.lineage().first, |state| state.resumes_at(origin));
         let first = match stored.max(through) {
             _ if rule.is_match_rule() => stored,
             // A successor with a shorter interval does not make up for the past.
@@ -121,6 +121,7 @@ impl Predecessor {
 
     /// Makes an heir read the matches that this rule has collected.
     pub fn hand_over(&self, heir: &Rule, state: &mut RuleState) {
+        state.evaluated_at = state.resumes_at(&heir.origin).min(self.lineage.first);
         state.offsets = state.offsets.as_deref().or(heir.origin.offsets.as_deref()).map(|own| self.rewind(own));
         state.generation += 1;
     }

@@ -16,7 +16,7 @@ use crate::alerts::{Alert, Change, Transition};
 use crate::records::is_deleted;
 use crate::rule::RuleIdentity;
 use crate::silence::Silence;
-use crate::stored;
+use crate::stored::{self, RuleOrigin};
 
 /// Where a notification goes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -49,9 +49,9 @@ pub struct RuleState {
     pub offsets: Option<Vec<u64>>,
     /// The time of the last notification to receivers.
     pub notified_at: i64,
-    /// Who those were. Older builds do not store it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub notified: Option<Vec<String>>,
+    /// Who those were. Older builds do not store it, so all receivers are reminded once after an upgrade.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notified: Vec<String>,
     /// Oldest first.
     pub outbox: Vec<Notification>,
 }
@@ -91,9 +91,14 @@ impl RuleState {
             alerts: Vec::new(),
             offsets: None,
             notified_at: 0,
-            notified: None,
+            notified: Vec::new(),
             outbox: Vec::new(),
         }
+    }
+
+    /// Returns the time from which a rule goes on. A match rule's offsets may be those of a predecessor.
+    pub fn resumes_at(&self, origin: &RuleOrigin) -> i64 {
+        if self.offsets.is_some() { self.evaluated_at } else { self.evaluated_at.max(origin.lineage().first) }
     }
 
     /// Returns the firing alerts of a metric rule.
@@ -109,8 +114,8 @@ impl RuleState {
 
     /// Returns true if an alert was announced without one of `receivers`, because the rule or the cluster file has changed since.
     pub fn has_new_receiver(&self, receivers: &[&str]) -> bool {
-        let has_new = |known: &Vec<String>| receivers.iter().any(|name| known.iter().all(|known| known != name));
-        self.notified.as_ref().is_some_and(has_new) && self.firing().any(|it| it.fired_at <= Some(self.notified_at))
+        receivers.iter().any(|name| self.notified.iter().all(|known| known != name))
+            && self.firing().any(|it| it.fired_at <= Some(self.notified_at))
     }
 
     /// Returns the silence if it has ended since the last notification.
@@ -158,7 +163,7 @@ impl RuleState {
         let mut owed = BTreeSet::new();
         if is_reminder || transitions.iter().any(|transition| transition.change.is_notified()) {
             owed.extend(receivers.iter().map(|name| Destination::Receiver((*name).to_owned())));
-            (self.notified_at, self.notified) = (at, Some(receivers.iter().map(|name| (*name).to_owned()).collect()));
+            (self.notified_at, self.notified) = (at, receivers.iter().map(|name| (*name).to_owned()).collect());
         }
         owed.extend((!transitions.is_empty()).then_some(Destination::History));
         if !owed.is_empty() {

@@ -143,17 +143,19 @@ async fn a_rule_that_is_renamed_or_deleted_and_added_again_notifies_the_matches_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rule_that_is_added_just_before_one_with_its_query_is_deleted_notifies_the_matches_of_that() {
+async fn rules_that_are_added_just_before_one_with_their_query_is_deleted_notify_of_its_matches() {
     let receivers = Receivers::start().await;
     let world = single_node(&receivers.table("hook", "webhook")).await;
     world.put_group(1, &json!({"name": "g", "interval": "1h", "rules": [{"alert": "Old", "search": "panic"}]})).await;
     push(&world, &[("db", 0, "panic 1")]).await;
     receivers.wait_for("hook", |all| notified(all, "Old").len() == 1).await;
     push(&world, &[("db", 0, "panic 2")]).await;
-    world.put_group(1, &group("tidy", &[json!({"alert": "New", "search": "panic"})])).await;
+    world.put_group(1, &group("split", &["Pager", "Chat"].map(|name| json!({"alert": name, "search": "panic"})))).await;
     world.put_group(1, &group("g", &[json!({"alert": "Other", "search": "fatal"})])).await;
-    receivers.wait_for("hook", |all| !notified(all, "New").is_empty()).await;
-    assert_eq!(notified(&receivers.requests("hook"), "New"), ["db: panic 2"]);
+    for name in ["Pager", "Chat"] {
+        receivers.wait_for("hook", |all| !notified(all, name).is_empty()).await;
+        assert_eq!(notified(&receivers.requests("hook"), name), ["db: panic 2"]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

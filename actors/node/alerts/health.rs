@@ -19,7 +19,7 @@ impl Term {
         let (now, error) =
             (self.alerts.now(), failure.map(|it| shortened(&it.to_string(), limits::RULE_ERROR_BYTES_MAX)));
         let (was_healthy, since, is_reported) = self.alerts.statuses.with(id, |status| {
-            status.last = Some((now, began.elapsed()));
+            (status.last, status.last_began) = (Some((now, began.elapsed())), Some(began));
             status.failing_since = failure.and(status.failing_since.or(Some(began)));
             (std::mem::replace(&mut status.error, error).is_none(), status.failing_since, status.is_failure_reported)
         });

@@ -72,15 +72,14 @@ impl AlertsHandle {
         let stays = |RuleIdentity { id, namespace, group: name, .. }: &RuleIdentity| {
             (namespace, name) != (&group.namespace, &group.spec.name) || new.is_some_and(|new| new.has_rule(id))
         };
-        let heirs =
-            Vec::from_iter(table.rules_of(&group.tenant).filter(|it| it.is_match_rule() && stays(&it.identity)));
-        for rule in removed.iter().filter(|rule| new.is_none_or(|new| !rule.has_successor_in(new))) {
-            let Some(heir) = heirs.iter().filter(|it| rule.has_heir(it)).max_by_key(|it| it.origin.since) else {
-                continue;
-            };
+        let orphans = Vec::from_iter(removed.iter().filter(|rule| new.is_none_or(|new| !rule.has_successor_in(new))));
+        let is_heir = |it: &&Arc<Rule>| stays(&it.identity) && orphans.iter().any(|rule| rule.has_heir(it));
+        for heir in Vec::from_iter(table.rules_of(&group.tenant).filter(is_heir)) {
             let decide = async |cluster: Arc<ClusterState>| {
                 let mut stored = state_in(cluster.catalogue(), &heir.identity)?;
-                rule.hand_over(heir, &mut stored.value);
+                for rule in orphans.iter().filter(|rule| rule.has_heir(heir)) {
+                    rule.hand_over(heir, &mut stored.value);
+                }
                 Ok::<_, CatalogueError>(Some(stored.replace(&stored.value)))
             };
             update_catalogue(&self.context, self.context.state.cluster().current(), decide).await?;

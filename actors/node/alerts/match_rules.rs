@@ -64,8 +64,7 @@ async fn follow(
             return Ok(());
         }
         let (began, targets) = (Instant::now(), ends.borrow_and_update().clone());
-        let mut failure =
-            read(term, rule, &targets, &mut batch, state.evaluated_at.max(rule.origin.lineage().first)).await;
+        let mut failure = read(term, rule, &targets, &mut batch, state.resumes_at(&rule.origin)).await;
         let now = term.alerts.now();
         let is_due = !batch.is_empty() && !(0..rule.schedule.interval).contains(&(now - state.notified_at));
         let is_checkpoint = batch.offsets != stored

@@ -88,9 +88,7 @@ async fn recorded_through(term: &Term, group: &[Arc<Rule>], rule: &Arc<Rule>, no
     let read = SamplesRead::of(rule)?;
     let (table, own) = (term.alerts.table(&term.catalogue()).await.ok()?, &rule.identity);
     let is_awaited = |it: &&Arc<Rule>| {
-        (it.spec.is_recording && it.identity.id != own.id)
-            && read.includes(&it.spec.name)
-            && term.alerts.statuses.with(&it.identity.id, |status| status.is_failure_reported != Some(true))
+        (it.spec.is_recording && it.identity.id != own.id) && read.includes(&it.spec.name) && !term.keeps_failing(it)
     };
     let earlier = || group.iter().take_while(|it| it.identity.id != own.id);
     let through = |it: &Arc<Rule>| {

@@ -54,6 +54,11 @@ impl History {
         self.healthy = Some((now, leaders));
     }
 
+    /// Returns true if there has been no outage since `at`.
+    fn is_calm_since(&self, at: Instant) -> bool {
+        !self.is_leaderless && self.outages.back().is_none_or(|outage| outage.end < at)
+    }
+
     /// Returns how long ago each outage began and ended. `unknown` is the age of the last time at which writes are known to have worked.
     fn ages(&self, now: Instant, unknown: Duration) -> impl Iterator<Item = (Duration, Duration)> {
         self.outages.iter().map(move |Outage { start, end }| (start.map_or(unknown, |start| now - start), now - *end))
@@ -126,6 +131,18 @@ impl Term {
         lock_unpoisoned(&self.alerts.outages.0).ages(Instant::now(), unknown).chain(inherited).collect()
     }
 
+    /// Returns true if a rule keeps failing, and an outage is not the cause. One that has failed because of that catches up afterwards.
+    pub(super) fn keeps_failing(&self, rule: &Rule) -> bool {
+        let failed = self
+            .alerts
+            .statuses
+            .with(&rule.identity.id, |status| status.last_began.filter(|_| status.is_failure_reported == Some(true)));
+        failed.is_some_and(|at| {
+            self.alerts.observe_leaders();
+            lock_unpoisoned(&self.alerts.outages.0).is_calm_since(at)
+        })
+    }
+
     /// Returns the time until which a rule waits for senders before it is evaluated for `at`, if it must wait.
     pub(super) fn sender_wait(&self, rule: &Rule, at: i64) -> Option<i64> {
         if matches!(&rule.query, RuleQuery::Metric(expr) if expr.ranges().is_empty())
@@ -144,6 +161,18 @@ impl Term {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failure_is_a_rules_own_only_if_its_attempt_began_after_the_last_outage() {
+        let (zero, mut history) = (Instant::now(), History::default());
+        let at = |second| zero + Duration::from_secs(second);
+        history.observe(at(0), Some(vec![NodeId(1)]));
+        assert!(history.is_calm_since(at(1)));
+        history.observe(at(2), None);
+        assert!(!history.is_calm_since(at(320)));
+        history.observe(at(322), Some(vec![NodeId(1)]));
+        assert_eq!([320, 323].map(|second| history.is_calm_since(at(second))), [false, true]);
+    }
 
     #[test]
     fn rules_wait_in_proportion_to_an_outage_and_never_for_ever() {

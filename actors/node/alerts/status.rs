@@ -28,6 +28,8 @@ pub(super) struct RuleStatus {
     /// The time until which the rule waits for senders after an outage.
     pub(super) waits_until: Option<i64>,
     #[serde(skip)]
+    pub(super) last_began: Option<Instant>,
+    #[serde(skip)]
     pub(super) failing_since: Option<Instant>,
     /// Whether the stored state says that the rule keeps failing, once that is known.
     #[serde(skip)]
