@@ -49,5 +49,6 @@ test("a failed run shows the violated invariant", async ({ page }) => {
   expect(await open(page, test.info().outputPath("plan.json"))).toBe(1);
   await expect(page.locator("header")).toContainText("failed");
   await expect(region(page, "Violations")).toContainText("calm: not converged");
+  await expect(page.locator(".lanes .is-violation")).toHaveCount(1);
   await expectAccessible(page);
 });

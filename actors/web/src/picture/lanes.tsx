@@ -80,7 +80,9 @@ function Writes({ writes, end }: { writes: Mark[]; end: number }) {
 }
 
 export const Lanes = pure(({ run, end }: { run: Run; end: number }) => {
-  const marks = run.marks.filter((mark) => !isWrite(mark));
+  // One cause may violate many invariants at once, and each would take a row.
+  const violation = run.marks.find(({ kind }) => kind === "violation");
+  const marks = run.marks.filter((mark) => !isWrite(mark) && (mark.kind !== "violation" || mark === violation));
   const nodes = [...new Set(run.samples.map(({ node }) => node))].sort((one, other) => one - other);
   return (
     <>
