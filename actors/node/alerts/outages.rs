@@ -1,9 +1,10 @@
 //! Notices the times in which writes were not accepted. Senders buffer then, so an evaluation right afterwards would miss their records.
 //!
 //! Every node watches, because any may become the evaluator while senders are still catching up. It sees an outage when a shard has no
-//! leader or a new one, and when the node itself has not been running. A stored heartbeat tells a node what happened before it started.
+//! leader or a new one, when a peer is gone, and when the node itself has not been running. A stored heartbeat tells a node what happened
+//! before it started.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -33,6 +34,8 @@ struct History {
     /// When all shards were last seen with a leader, and those leaders.
     healthy: Option<(Instant, Vec<NodeId>)>,
     is_leaderless: bool,
+    peers: BTreeSet<NodeId>,
+    has_lost_peer: bool,
     outages: VecDeque<Outage>,
 }
 
@@ -40,11 +43,18 @@ struct History {
 pub(super) struct Outages(Mutex<History>);
 
 impl History {
+    /// Senders wait for a node that hangs, even if it leads nothing.
+    fn observe_peers(&mut self, peers: BTreeSet<NodeId>) {
+        self.has_lost_peer |= !peers.is_superset(&self.peers);
+        self.peers = peers;
+    }
+
     fn observe(&mut self, now: Instant, leaders: Option<Vec<NodeId>>) {
         let was_leaderless = std::mem::replace(&mut self.is_leaderless, leaders.is_none());
         let Some(leaders) = leaders else { return };
+        let was_disturbed = std::mem::take(&mut self.has_lost_peer) || was_leaderless;
         let is_interrupted = |(at, known): &(Instant, Vec<NodeId>)| {
-            was_leaderless || now - *at > limits::OUTAGE_UNNOTICED || !leaders.starts_with(known)
+            was_disturbed || now - *at > limits::OUTAGE_UNNOTICED || !leaders.starts_with(known)
         };
         if self.healthy.as_ref().is_none_or(is_interrupted) {
             let start = self.healthy.as_ref().and_then(|(at, _)| at.checked_sub(limits::OUTAGE_UNNOTICED));
@@ -79,14 +89,16 @@ fn age(now: i64, time: i64) -> Duration {
 }
 
 impl AlertsHandle {
-    fn observe_leaders(&self) {
-        let shards = self.context.state.shards();
-        lock_unpoisoned(&self.outages.0).observe(Instant::now(), shards.groups().map(|it| shards.leader(it)).collect());
+    fn observe_cluster(&self) {
+        let (shards, peers) = (self.context.state.shards(), self.context.state.peers().supported_versions());
+        let mut history = lock_unpoisoned(&self.outages.0);
+        history.observe_peers(peers.keys().copied().collect());
+        history.observe(Instant::now(), shards.groups().map(|it| shards.leader(it)).collect());
     }
 
     pub(super) async fn watch_outages(&self) {
         loop {
-            self.observe_leaders();
+            self.observe_cluster();
             sleep(WATCH_EVERY).await;
         }
     }
@@ -125,7 +137,7 @@ impl Term {
 
     /// Returns how long ago the outages began and ended that this node or the last evaluator has seen.
     fn outages(&self, now: i64) -> Vec<(Duration, Duration)> {
-        self.alerts.observe_leaders();
+        self.alerts.observe_cluster();
         let inherited = self.heartbeat.outages.iter().map(|(start, end)| (age(now, *start), age(now, *end)));
         let unknown = age(now, self.checkpoint.through.max(self.heartbeat.at));
         lock_unpoisoned(&self.alerts.outages.0).ages(Instant::now(), unknown).chain(inherited).collect()
@@ -138,7 +150,7 @@ impl Term {
             .statuses
             .with(&rule.identity.id, |status| status.last_began.filter(|_| status.is_failure_reported == Some(true)));
         failed.is_some_and(|at| {
-            self.alerts.observe_leaders();
+            self.alerts.observe_cluster();
             lock_unpoisoned(&self.alerts.outages.0).is_calm_since(at)
         })
     }
@@ -172,6 +184,17 @@ mod tests {
         assert!(!history.is_calm_since(at(320)));
         history.observe(at(322), Some(vec![NodeId(1)]));
         assert_eq!([320, 323].map(|second| history.is_calm_since(at(second))), [false, true]);
+    }
+
+    #[test]
+    fn the_loss_of_a_peer_that_leads_nothing_is_an_outage_and_its_return_is_none() {
+        let (zero, mut history) = (Instant::now(), History::default());
+        let outages = [(0, &[2, 3][..]), (1, &[2]), (2, &[2]), (3, &[2, 3])].map(|(second, peers)| {
+            history.observe_peers(peers.iter().copied().map(NodeId).collect());
+            history.observe(zero + Duration::from_secs(second), Some(vec![NodeId(1)]));
+            history.outages.len()
+        });
+        assert_eq!(outages, [1, 2, 2, 2]);
     }
 
     #[test]
