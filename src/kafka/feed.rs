@@ -76,9 +76,11 @@ pub(crate) fn with_message<T>(
 }
 
 impl Output {
-    /// Returns the values of a field, or without a name the line.
+    /// Returns the values of a field, or without a name the line. A parser may have taken the name from bytes that differ in this copy.
     fn values<'a>(&'a self, name: Option<&'a str>) -> impl Iterator<Item = &'a str> {
-        let fields = self.fields.iter().filter(move |(own, _)| name == Some(own)).map(|(_, value)| &**value);
+        let is_named =
+            move |own: &str| name.is_some_and(|name| own == name || name.chars().map(other_byte).eq(own.chars()));
+        let fields = self.fields.iter().filter(move |(own, _)| is_named(own)).map(|(_, value)| &**value);
         fields.chain(name.is_none().then_some(&*self.line))
     }
 }
@@ -111,4 +113,22 @@ fn to_bytes(text: &str, mut is_byte: impl FnMut(char) -> bool) -> Vec<u8> {
         }
     }
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use millpond_query::ast::PipelineStage;
+
+    use super::*;
+
+    #[test]
+    fn a_binary_value_with_an_escape_keeps_its_bytes_under_a_binary_key() {
+        let (line, metadata) =
+            (r#"{"größe":"Müller\n"}"#.into(), vec![("kafka_encoding".into(), "value=binary".into())]);
+        let record = PartialRecord { stream: 0, offset: 0, timestamp: 0, line, metadata, parsed: Vec::new() };
+        let stages = LogPipeline::new(&[PipelineStage::Unicode, PipelineStage::Json(Vec::new())]).unwrap();
+        with_message(&stages, &Labels::new([("app", "a")]), &record, |message| {
+            assert_eq!(message.headers.last().unwrap().1, Some(&b"M\xfcller\n"[..]));
+        });
+    }
 }
