@@ -68,7 +68,8 @@ pub fn write_fetched(writer: &mut Writer, version: i16, topics: &Topics<Fetched>
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OffsetLookup {
     pub partition: i32,
-    pub target: LookupTarget,
+    /// `None` asks for the message with the highest timestamp, which is not supported.
+    pub target: Option<LookupTarget>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,9 +95,11 @@ impl OffsetLookup {
         reader.topics(|reader| {
             let (partition, _epoch) = (reader.i32()?, reader.when(version >= 4, Reader::i32)?);
             let target = match reader.i64()? {
-                -1 => LookupTarget::Latest,
-                -2 => LookupTarget::Earliest,
-                time => LookupTarget::Time(time),
+                -1 => Some(LookupTarget::Latest),
+                // The second is the start of a broker's own disk. Consumers cannot tell that from the tier.
+                -2 | -4 => Some(LookupTarget::Earliest),
+                -3 => None,
+                time => Some(LookupTarget::Time(time)),
             };
             Ok(Self { partition, target })
         })

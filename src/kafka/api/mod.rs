@@ -55,11 +55,13 @@ pub enum Api {
 
 /// The versions that a node offers, and the first flexible one. Clients that do not negotiate send whatever their configured Kafka has.
 ///
+/// kafka-python infers a release from Produce, and sends the versions of any earlier one without looking at these.
+///
 /// Produce is offered from 0, although batches need 3, because librdkafka otherwise stops compressing. Fetch 13 would need ids for topics.
 pub const VERSIONS: [(Api, RangeInclusive<i16>, i16); 26] = [
     (Api::Produce, 0..=11, 9),
     (Api::Fetch, 4..=12, 12),
-    (Api::ListOffsets, 1..=6, 6),
+    (Api::ListOffsets, 1..=8, 6),
     (Api::Metadata, 0..=12, 9),
     (Api::OffsetCommit, 2..=9, 8),
     (Api::OffsetFetch, 1..=9, 6),

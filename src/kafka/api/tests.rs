@@ -34,6 +34,17 @@ fn a_flexible_request_has_short_lengths_and_its_tagged_fields_are_skipped() {
 }
 
 #[test]
+fn offsets_are_listed_in_the_versions_of_kafka_3_0_to_3_8() {
+    let earliest = Some(fetch::LookupTarget::Earliest);
+    for (version, time, target) in [(7, -2_i64, earliest), (7, -3, None), (8, -4, earliest)] {
+        let body =
+            [&b"\0\xff\xff\xff\xff\0\x02\x02t\x02\0\0\0\x05\xff\xff\xff\xff"[..], &time.to_be_bytes(), b"\0\0\0"];
+        let expected = Request::ListOffsets(vec![("t".to_owned(), vec![OffsetLookup { partition: 5, target }])]);
+        assert_eq!(request(2, version, |writer| writer.raw(&body.concat())), Ok(expected));
+    }
+}
+
+#[test]
 fn a_flexible_response_ends_its_header_and_each_structure_with_tagged_fields() {
     let header = RequestHeader { api: Api::DeleteGroups, version: 2, correlation: 9, client: String::new() };
     let groups = [("ab".to_owned(), ErrorCode::NonEmptyGroup)];

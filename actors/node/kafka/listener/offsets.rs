@@ -68,7 +68,7 @@ pub(super) async fn renew(
 
 async fn answer(consumer: &Consumer, topic: Result<Arc<Topic>, ErrorCode>, lookup: OffsetLookup) -> Found {
     let (topic, shard) = (topic?, consumer.shard(lookup.partition)?);
-    let found = look_up(&consumer.reader, &topic, shard, lookup.target).await;
+    let found = look_up(&consumer.reader, &topic, shard, lookup.target.ok_or(ErrorCode::UnsupportedVersion)?).await;
     let found = found.map_err(|error| consumer.code_of(&error))?;
     Ok(FoundOffset { offset: found.offset.map(|offset| consumer.base.of_message(offset)), ..found })
 }
