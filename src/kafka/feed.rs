@@ -76,10 +76,9 @@ pub(crate) fn with_message<T>(
 }
 
 impl Output {
-    /// Returns the values of a field, or without a name the line. A parser may have taken the name from bytes that differ in this copy.
+    /// Returns the values of a field, or without a name the line.
     fn values<'a>(&'a self, name: Option<&'a str>) -> impl Iterator<Item = &'a str> {
-        let is_named =
-            move |own: &str| name.is_some_and(|name| own == name || name.chars().map(other_byte).eq(own.chars()));
+        let is_named = move |own: &str| name.is_some_and(|name| is_spelling_of(name, own));
         let fields = self.fields.iter().filter(move |(own, _)| is_named(own)).map(|(_, value)| &**value);
         fields.chain(name.is_none().then_some(&*self.line))
     }
@@ -89,6 +88,13 @@ impl Output {
 fn other_byte(character: char) -> char {
     let byte = u8::try_from(character).ok().filter(|byte| !byte.is_ascii());
     byte.and_then(|byte| char::from_u32(0x380 + u32::from(byte))).unwrap_or(character)
+}
+
+/// Returns true if a copy has a field under the name `other`. A parser may have taken it from bytes, of which some become underscores.
+fn is_spelling_of(name: &str, other: &str) -> bool {
+    let is_same =
+        |(own, other): (char, char)| own == other || other_byte(own) == other || own == '_' && !other.is_ascii();
+    name.chars().zip(other.chars()).all(is_same) && name.chars().count() == other.chars().count()
 }
 
 fn beyond_ascii(text: &str) -> impl Iterator<Item = char> {
@@ -124,7 +130,7 @@ mod tests {
     #[test]
     fn a_binary_value_with_an_escape_keeps_its_bytes_under_a_binary_key() {
         let (line, metadata) =
-            (r#"{"größe":"Müller\n"}"#.into(), vec![("kafka_encoding".into(), "value=binary".into())]);
+            ("{\"größe\u{9f}\":\"Müller\\n\"}".into(), vec![("kafka_encoding".into(), "value=binary".into())]);
         let record = PartialRecord { stream: 0, offset: 0, timestamp: 0, line, metadata, parsed: Vec::new() };
         let stages = LogPipeline::new(&[PipelineStage::Unicode, PipelineStage::Json(Vec::new())]).unwrap();
         with_message(&stages, &Labels::new([("app", "a")]), &record, |message| {
