@@ -466,3 +466,12 @@ fn a_drain_does_not_stall_beside_a_silent_voter() {
 fn a_listing_that_never_ends_does_not_keep_deletes_from_the_tier() {
     assert_plan_passes("endless-description-listing.json");
 }
+
+/// Bug (seed 14811464): the cluster's clock went back 25 seconds around two delete requests. Alerts that had begun earlier then looked newer
+/// than the requests, and kept the erased users.
+///
+/// Fix: for rules, a request is never older than their newest alert.
+#[test]
+fn a_deleted_user_leaves_the_alerts_although_the_clock_has_gone_back() {
+    assert_plan_passes("delete-after-the-clock-went-back.json");
+}

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use millpond_core::cluster::{Catalogue, UndecodableObject};
+use millpond_core::limits;
 use millpond_core::query::deletion::Deletion;
 use millpond_core::rules::state::RuleState;
 use millpond_core::rules::stored::{StoredGroup, tenant_prefix};
@@ -14,6 +15,25 @@ use crate::metadata::catalogue::change_catalogue;
 pub fn has_rules(catalogue: &Catalogue, tenant: &str) -> bool {
     let prefix = tenant_prefix(tenant);
     catalogue.list::<StoredGroup>(&prefix).next().is_some() || catalogue.list::<RuleState>(&prefix).next().is_some()
+}
+
+/// Returns a time that no alert of the tenant has begun after. Rules follow the median clock of the cluster, but that may have gone back.
+pub async fn time_of_rules(context: &NodeContext, tenant: &str) -> i64 {
+    let (cluster, prefix) = (context.state.cluster().current(), tenant_prefix(tenant));
+    let bytes: usize = cluster.catalogue().list::<RuleState>(&prefix).map(|(.., bytes)| bytes).sum();
+    let find = move || {
+        let catalogue = cluster.catalogue();
+        // The erasure reports a state that cannot be decoded.
+        let states = catalogue.list::<RuleState>(&prefix).filter_map(|(id, ..)| catalogue.get(id).ok()?);
+        let latest = |RuleState { alerts, outbox, .. }| {
+            let waiting = outbox.into_iter().flat_map(|it| it.transitions).map(|transition| transition.alert);
+            alerts.into_iter().chain(waiting).map(|alert| alert.active_at).max()
+        };
+        states.filter_map(|stored| latest(stored.value)).max()
+    };
+    let is_small = bytes < limits::RULE_WORK_FREE_BYTES;
+    let latest = if is_small { find() } else { context.env.compute_for(tenant, find).await.flatten() };
+    context.state.time().estimate(context.env.clock.now()).max(latest.unwrap_or(i64::MIN))
 }
 
 /// Succeeds once no state has anything that the request covers. It fails if the evaluator has changed one meanwhile.

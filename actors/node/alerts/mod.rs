@@ -55,7 +55,7 @@ use millpond_core::rules::records::hidden_from_rule;
 use millpond_core::rules::rule::{External, Rule};
 use millpond_core::{limits, mutant};
 
-pub use self::erasure::{erase, has_rules};
+pub use self::erasure::{erase, has_rules, time_of_rules};
 use self::outages::Outages;
 use self::status::StatusBoard;
 use self::table::RuleTable;

@@ -88,10 +88,16 @@ impl Coordinator {
     /// Extends requests over the history and the samples that rules have stored while they did not know those requests yet.
     async fn end_derived(&mut self, worker: &Worker) -> Result<(), String> {
         let (context, earlier) = (worker.context(), std::mem::take(&mut self.pending_since));
-        let (active, mut due) = (context.active_deletes()?, Vec::new());
+        let (active, mut due, mut times) = (context.active_deletes()?, Vec::new(), BTreeMap::new());
         for hiding in active.hiding.values().filter(|it| awaits_derived(&it.request)) {
-            let now = || (Instant::now(), context.state.time().estimate(context.env.clock.now()));
-            let (since, at) = earlier.get(&hiding.version).copied().unwrap_or_else(now);
+            let tenant = &hiding.request.tenant;
+            let (since, at) = match earlier.get(&hiding.version).or(times.get(tenant)) {
+                Some(known) => *known,
+                None => {
+                    let now = (Instant::now(), alerts::time_of_rules(context, tenant).await);
+                    *times.entry(tenant).or_insert(now)
+                }
+            };
             self.pending_since.insert(hiding.version, (since, at));
             due.extend((since.elapsed() >= limits::DERIVED_WRITES_END).then_some(hiding));
         }

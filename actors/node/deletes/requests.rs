@@ -25,7 +25,7 @@ use millpond_core::recovery::foreign_deletes;
 use millpond_core::time::nanos;
 use tokio::time::{sleep, timeout};
 
-use crate::alerts::has_rules;
+use crate::alerts::{has_rules, time_of_rules};
 use crate::backup::deletes::save_everywhere;
 use crate::context::compiled::{CompileError, Room, WorkerThread};
 use crate::context::state::{HidingRequest, LEADER_POLL};
@@ -141,10 +141,11 @@ impl StorageHandle {
         selection.ends = ends.iter().map(|end| end.next_offset.0).collect();
         let may_derive =
             dialect.is_some() && has_rules(self.context.state.cluster().current().catalogue(), &request.tenant);
-        // Rules follow the median clock of the cluster.
-        let until =
-            self.context.state.time().estimate(self.context.env.clock.now()) + nanos(limits::DERIVED_WRITES_END);
-        selection.derived = may_derive.then_some(DerivedRecords { until, known_at: until, ends: None });
+        if may_derive {
+            let now = time_of_rules(&self.context, &request.tenant).await;
+            let until = now.saturating_add(nanos(limits::DERIVED_WRITES_END));
+            selection.derived = Some(DerivedRecords { until, known_at: until, ends: None });
+        }
         request.stage = DeleteStage::Hidden(selection);
         let create = cluster.within_quota([request.tenant.clone()], ClusterCommand::create_object(&id, &request));
         self.add(&id, create).await.map(|delivery| (id, delivery))
