@@ -4,6 +4,7 @@ use futures_util::future::join_all;
 use hyper::Method;
 use millpond_api::access::{QUOTA_PATH, QuotaReport};
 use millpond_api::rules::{ALERTS_PATH, RULER_PATH, RULES_PATH};
+use millpond_client::http::Client;
 use millpond_core::kafka::api::groups::{Caller, MemberName};
 use millpond_core::kafka::error::ErrorCode;
 use serde_json::{Value, json};
@@ -26,7 +27,9 @@ type Request = (Method, String, String);
 async fn send(world: &TestCluster, tenant: &str, (method, path, body): Request) -> (u16, String) {
     let kind = if path == DELETE_PATH { "application/x-www-form-urlencoded" } else { "application/json" };
     let (url, headers) = (format!("{}{path}", world.url(1)), [("x-scope-orgid", tenant), ("content-type", kind)]);
-    let response = world.client.request(method, &url, &headers, body.into()).await.unwrap();
+    // A tenant's parallel requests take turns, behind its own rules, so only the other tenant can expect a prompt response.
+    let client = if tenant == NOISY { &Client::new(WAIT_TIMEOUT) } else { &world.client };
+    let response = client.request(method, &url, &headers, body.into()).await.unwrap();
     (response.status.as_u16(), response.text())
 }
 

@@ -8,6 +8,7 @@ use millpond_core::query::deletion::Deletion;
 use millpond_core::rules::state::RuleState;
 use millpond_core::rules::stored::{StoredGroup, tenant_prefix};
 
+use super::term::stored_bytes;
 use crate::context::NodeContext;
 use crate::metadata::catalogue::change_catalogue;
 
@@ -20,7 +21,7 @@ pub fn has_rules(catalogue: &Catalogue, tenant: &str) -> bool {
 /// Returns a time that no alert of the tenant has begun after. Rules follow the median clock of the cluster, but that may have gone back.
 pub async fn time_of_rules(context: &NodeContext, tenant: &str) -> i64 {
     let (cluster, prefix) = (context.state.cluster().current(), tenant_prefix(tenant));
-    let bytes: usize = cluster.catalogue().list::<RuleState>(&prefix).map(|(.., bytes)| bytes).sum();
+    let is_small = stored_bytes(cluster.catalogue(), &prefix) < limits::RULE_WORK_FREE_BYTES;
     let find = move || {
         let catalogue = cluster.catalogue();
         // The erasure reports a state that cannot be decoded.
@@ -31,7 +32,6 @@ pub async fn time_of_rules(context: &NodeContext, tenant: &str) -> i64 {
         };
         states.filter_map(|stored| latest(stored.value)).max()
     };
-    let is_small = bytes < limits::RULE_WORK_FREE_BYTES;
     let latest = if is_small { find() } else { context.env.compute_for(tenant, find).await.flatten() };
     context.state.time().estimate(context.env.clock.now()).max(latest.unwrap_or(i64::MIN))
 }

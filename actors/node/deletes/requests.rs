@@ -135,14 +135,17 @@ impl StorageHandle {
             deadline,
             stage: DeleteStage::Hidden(selection.clone()),
         };
-        self.check_query(&id, request.clone()).await?;
+        // Both wait behind the tenant's other work, and its next request waits for this one.
+        let (checked, earlier) =
+            join(self.check_query(&id, request.clone()), time_of_rules(&self.context, &request.tenant)).await;
+        checked?;
         check_room(&cluster, &request.tenant)?;
         let ends = fence_all(&self.context, RaftIndex(0), "").await.map_err(DeleteError::Unavailable)?;
         selection.ends = ends.iter().map(|end| end.next_offset.0).collect();
         let may_derive =
             dialect.is_some() && has_rules(self.context.state.cluster().current().catalogue(), &request.tenant);
         if may_derive {
-            let now = time_of_rules(&self.context, &request.tenant).await;
+            let now = self.context.state.time().estimate(self.context.env.clock.now()).max(earlier);
             let until = now.saturating_add(nanos(limits::DERIVED_WRITES_END));
             selection.derived = Some(DerivedRecords { until, known_at: until, ends: None });
         }
