@@ -277,29 +277,22 @@ impl Shard {
     }
 
     fn apply_command(&mut self, index: RaftIndex, command: Command) -> ShardApplyResult {
+        fn apply_each(subs: &[SubBatch], mut apply: impl FnMut(&SubBatch) -> SubBatchOutcome) -> ShardApplyResult {
+            let result = |sub: &SubBatch| SubBatchResult { key: sub.key, part: sub.part, outcome: apply(sub) };
+            ShardApplyResult::Batch(subs.iter().map(result).collect())
+        }
         match command {
             Command::Batch { stamp, subs, allow_partial, allow_empty } => {
                 self.advance_time(stamp);
-                let apply = |sub: &SubBatch| SubBatchResult {
-                    key: sub.key,
-                    part: sub.part,
-                    outcome: self.check_and_store(index, sub, allow_partial, allow_empty),
-                };
-                ShardApplyResult::Batch(subs.iter().map(apply).collect())
+                apply_each(&subs, |sub| self.check_and_store(index, sub, allow_partial, allow_empty))
             }
             Command::Admit { stamp, subs } => {
                 self.advance_time(stamp);
-                let apply = |sub: &SubBatch| SubBatchResult { key: sub.key, part: sub.part, outcome: self.admit(sub) };
-                ShardApplyResult::Batch(subs.iter().map(apply).collect())
+                apply_each(&subs, |sub| self.admit(sub))
             }
             Command::Refuse { stamp, subs } => {
                 self.advance_time(stamp);
-                let apply = |sub: &SubBatch| SubBatchResult {
-                    key: sub.key,
-                    part: sub.part,
-                    outcome: self.store_key(sub, PARTIAL_FLAG),
-                };
-                ShardApplyResult::Batch(subs.iter().map(apply).collect())
+                apply_each(&subs, |sub| self.store_key(sub, PARTIAL_FLAG))
             }
             Command::Claim { stamp, claims } => {
                 self.advance_time(stamp);

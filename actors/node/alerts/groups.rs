@@ -168,8 +168,7 @@ impl AlertsHandle {
             }
             let compile = move || Rule::all_of(&new).map(|_| new);
             let new = self.within_memory(&group.tenant, Some(key.clone()), compile).await?;
-            self.hand_over(&table, (&group, Some(&new)), &removed).await?;
-            self.note_removed(&group, &removed).await?;
+            self.retire(&table, (&group, Some(&new)), &removed).await?;
             Ok(Some(cluster.within_quota([group.tenant.clone()], command)))
         };
         update_catalogue(&self.context, self.current_rules().await?.0, decide).await?;
@@ -248,8 +247,7 @@ impl AlertsHandle {
             }
             let table = self.table(cluster.catalogue()).await?;
             let predecessors = self.predecessors((cluster.catalogue(), &table), group, None).await?;
-            self.hand_over(&table, (group, None), &predecessors.removed).await?;
-            self.note_removed(group, &predecessors.removed).await?;
+            self.retire(&table, (group, None), &predecessors.removed).await?;
             Ok(Some(stored.remove()))
         };
         let cluster = self.context.state.cluster().current();

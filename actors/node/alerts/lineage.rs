@@ -62,8 +62,10 @@ impl AlertsHandle {
         })
     }
 
-    /// Gives the matches that removed rules have collected to their heirs, unless they have a successor in `new`.
-    pub(super) async fn hand_over(
+    /// Notes removed rules, and gives the matches that they have collected to their heirs, unless they have a successor in `new`.
+    ///
+    /// This comes before the change of the group, so that a crash loses nothing.
+    pub(super) async fn retire(
         &self,
         table: &RuleTable,
         (group, new): (&OwnedGroup, Option<&StoredGroup>),
@@ -84,11 +86,10 @@ impl AlertsHandle {
             };
             update_catalogue(&self.context, self.context.state.cluster().current(), decide).await?;
         }
-        Ok(())
+        self.note_removed(group, removed).await
     }
 
-    /// This comes before the change of the group, so that a crash loses nothing.
-    pub(super) async fn note_removed(&self, group: &OwnedGroup, removed: &[Predecessor]) -> Result<(), CatalogueError> {
+    async fn note_removed(&self, group: &OwnedGroup, removed: &[Predecessor]) -> Result<(), CatalogueError> {
         if removed.is_empty() {
             return Ok(());
         }

@@ -191,7 +191,8 @@ impl Ingester {
         self.keep_ticking();
         // A pipeline may be slow, so it never runs inline.
         let is_small = submission.is_small() && submission.pipeline.is_none();
-        let is_counted = matches!(&submission.content, SubmissionContent::Kafka { batch, .. } if batch.is_counted);
+        let is_counted =
+            matches!(&submission.content, SubmissionContent::Kafka { batch, .. } if batch.formats_tried > 0);
         let prepare = move || {
             let mut prepared = prepare(submission, &acceptance, &rules, nonce).map_err(IngestStatus::Malformed)?;
             // Only a majority can tell whose clock is wrong. Once stored, such a record holds back its shard's retention and tiering.

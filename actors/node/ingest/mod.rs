@@ -142,8 +142,8 @@ pub struct KafkaBatch {
     pub header: BatchHeader,
     /// Random bits for the idempotency key if the producer is not idempotent, so that the listener can resubmit the batch.
     pub nonce: u64,
-    /// Set while it is tried in another format, after it has counted against the rate limit.
-    pub is_counted: bool,
+    /// The number of formats that its first attempt has turned out not to have had. Only the first counts against the rate limit.
+    pub formats_tried: usize,
 }
 
 /// How retries of a request are detected. By default, an identical body counts as a retry if all of its records have timestamps.

@@ -90,8 +90,6 @@ impl RetryOrder {
 struct QueuedBatch {
     batch: KafkaBatch,
     messages: Bytes,
-    /// The number of formats that its first attempt has turned out not to have had.
-    formats_tried: usize,
     previous: Option<oneshot::Receiver<()>>,
     _decided: oneshot::Sender<()>,
 }
@@ -162,14 +160,14 @@ impl Producer {
         }
         let (header, messages) = BatchHeader::read(batch)?;
         let (format, nonce) = (TopicFormat::Raw, context.env.random.next_u64());
-        let batch = KafkaBatch { topic: topic.into(), format, shard, header, nonce, is_counted: false };
+        let batch = KafkaBatch { topic: topic.into(), format, shard, header, nonce, formats_tried: 0 };
         if self.latest.len() >= self.prune_at {
             self.latest.retain(|_, decided| decided.try_recv() == Err(oneshot::error::TryRecvError::Empty));
             self.prune_at = PARTITIONS_KEPT_MIN.max(2 * self.latest.len());
         }
         let (_decided, latest) = oneshot::channel();
         let previous = self.latest.insert((Arc::clone(&batch.topic), shard), latest);
-        Ok(QueuedBatch { batch, messages, formats_tried: 0, previous, _decided })
+        Ok(QueuedBatch { batch, messages, previous, _decided })
     }
 }
 
@@ -216,12 +214,12 @@ impl Shared {
             let result = self.submit_once(queued).await;
             let is_unreadable = matches!(&result.status, IngestStatus::Malformed(it) if it.class() == ErrorClass::Refuse)
                 || !result.refusals.is_empty() && queued.batch.header.count > 1;
-            let is_wrong = matches!(result.status, IngestStatus::Conflict) || queued.formats_tried > 0 && is_unreadable;
-            queued.formats_tried += usize::from(is_wrong);
-            if !is_wrong || queued.formats_tried >= FORMATS.len() {
+            let is_wrong =
+                matches!(result.status, IngestStatus::Conflict) || queued.batch.formats_tried > 0 && is_unreadable;
+            queued.batch.formats_tried += usize::from(is_wrong);
+            if !is_wrong || queued.batch.formats_tried >= FORMATS.len() {
                 return result;
             }
-            queued.batch.is_counted = true;
             queued.batch.format = FORMATS[(queued.batch.format as usize + 1) % FORMATS.len()];
         }
     }
