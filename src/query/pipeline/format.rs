@@ -19,7 +19,12 @@ fn template(text: &str, dialect: Dialect) -> Result<GoTemplate, QueryError> {
 /// Renders a template for a record. On failure, sets the error labels and returns `None`.
 fn rendered(template: &GoTemplate, timestamp: i64, record: &mut ProcessedRecord<'_>) -> Option<String> {
     let lookup = |name: &str| record.fields.get(name);
-    let text = template.render(&TemplateContext { line: &record.line, timestamp, lookup: &lookup });
+    let text = template.render(&TemplateContext {
+        line: &record.line,
+        timestamp,
+        lookup: &lookup,
+        has_bytes: record.has_bytes(),
+    });
     match text {
         Ok(text) => Some(text),
         Err(why) => {
@@ -139,9 +144,9 @@ impl KeepOrDropStage {
 }
 
 /// The `| decolorize` stage, which removes ANSI escape sequences.
-pub(super) fn decolorize(line: &mut Cow<'_, str>) {
-    if let Some(plain) = decolorized(line) {
-        *line = Cow::Owned(plain);
+pub(super) fn decolorize(record: &mut ProcessedRecord<'_>) {
+    if let Some(plain) = without_sequences(&record.line, record.has_bytes()) {
+        record.line = Cow::Owned(plain);
     }
 }
 
@@ -151,6 +156,10 @@ const CONTROL: &[u8] = b"\xc2\x9b";
 
 /// Removes ECMA-48 control sequences. Returns `None` if the line has none.
 pub fn decolorized(line: &str) -> Option<String> {
+    without_sequences(line, false)
+}
+
+fn without_sequences(line: &str, keeps_control: bool) -> Option<String> {
     if !line.as_bytes().contains(&ESCAPE) && memmem::find(line.as_bytes(), CONTROL).is_none() {
         return None;
     }
@@ -160,7 +169,7 @@ pub fn decolorized(line: &str) -> Option<String> {
     // stop.
     let mut ends = true;
     while at < line.len() {
-        match sequence(&line.as_bytes()[at..], &mut ends) {
+        match sequence(&line.as_bytes()[at..], &mut ends, keeps_control) {
             Some(length) => {
                 plain.push_str(&line[kept..at]);
                 at += length;
@@ -174,14 +183,14 @@ pub fn decolorized(line: &str) -> Option<String> {
 }
 
 /// Returns the length of the control sequence at the start of `text`, if any.
-fn sequence(text: &[u8], ends: &mut bool) -> Option<usize> {
+fn sequence(text: &[u8], ends: &mut bool, keeps_control: bool) -> Option<usize> {
     let run = |from: usize, low: u8, high: u8| {
         from + text[from..].iter().take_while(|byte| (low..=high).contains(byte)).count()
     };
     let finish = |at: usize, low: u8| text.get(at).filter(|byte| (low..=0x7e).contains(*byte)).map(|_| at + 1);
     let parameters = match text {
         [ESCAPE, b'[', ..] => 2,
-        [0xc2, 0x9b, ..] => CONTROL.len(),
+        [0xc2, 0x9b, ..] if !keeps_control => CONTROL.len(),
         [ESCAPE, b']' | b'P' | b'X' | b'^' | b'_', rest @ ..] => {
             if !*ends {
                 return None;

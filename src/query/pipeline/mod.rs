@@ -53,7 +53,7 @@ use json::JsonParser;
 use labels::CompiledLabelFilter;
 use logfmt::LogfmtParser;
 use millpond_base::deletion::Dialect;
-use millpond_base::label::{Labels, Spelling};
+use millpond_base::label::{KAFKA_ENCODING_FIELD, Labels, Spelling};
 use millpond_base::limits::QUERY_REGEXES_MAX;
 use regexp::RegexpParser;
 use search::CompiledSearch;
@@ -78,6 +78,8 @@ pub struct ProcessedRecord<'a> {
     pub fields: RecordLabels<'a>,
     /// Set if a template has failed only because its regular expression is too slow on this record.
     pub is_too_slow: bool,
+    /// The stored fields, if the dialect asks them for a Kafka message's encoding.
+    stored: &'a [(&'a str, &'a str)],
 }
 
 /// A callback that receives each name and value that a parser extracts.
@@ -115,7 +117,13 @@ impl<'a> ProcessedRecord<'a> {
             line: Cow::Borrowed(record.line),
             fields: RecordLabels::new(record.labels, record.metadata, spelling),
             is_too_slow: false,
+            stored: &[],
         }
+    }
+
+    /// Returns true if characters of Latin-1 may stand for bytes. Those are neither white space nor control characters.
+    fn has_bytes(&self) -> bool {
+        self.stored.iter().any(|(name, value)| *name == KAFKA_ENCODING_FIELD && value.contains("=binary"))
     }
 
     fn parse(&mut self, parser: &'a impl LineParser, named: &[String]) {
@@ -316,15 +324,21 @@ impl LogPipeline {
 
     /// Runs the pipeline on a record that has passed [`ColumnarPlan::apply_leading_filters`]. Returns `None` if a stage drops it.
     pub fn run<'a>(&'a self, record: &PipelineInput<'a>) -> Option<ProcessedRecord<'a>> {
-        let mut processed = ProcessedRecord::new(record, self.spelling);
-        processed.fields.restore_names(&self.named);
+        let mut processed = self.begin(record);
         self.process(record.timestamp, &mut processed).then_some(processed)
+    }
+
+    #[inline]
+    fn begin<'a>(&'a self, record: &PipelineInput<'a>) -> ProcessedRecord<'a> {
+        let stored = if self.dialect == Dialect::V1 { &[] } else { record.metadata };
+        let mut processed = ProcessedRecord { stored, ..ProcessedRecord::new(record, self.spelling) };
+        processed.fields.restore_names(&self.named);
+        processed
     }
 
     /// Like [`Self::run`], but no filter drops the record.
     pub fn rewrite<'a>(&'a self, record: &PipelineInput<'a>) -> ProcessedRecord<'a> {
-        let mut processed = ProcessedRecord::new(record, self.spelling);
-        processed.fields.restore_names(&self.named);
+        let mut processed = self.begin(record);
         // A filter may set the error labels.
         for condition in &self.stored_filters {
             condition.matches(&mut processed.fields);
@@ -464,7 +478,7 @@ impl CompiledStage {
             Self::LineFormat(writer) => writer.write(timestamp, record),
             Self::LabelFormat(writer) => writer.write(timestamp, record),
             Self::Keep(keep) => keep.apply(&mut record.fields),
-            Self::Decolorize => format::decolorize(&mut record.line),
+            Self::Decolorize => format::decolorize(record),
             Self::Extract(parser, names) => record.extract(parser, names, named),
         }
         true

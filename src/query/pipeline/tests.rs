@@ -518,6 +518,16 @@ fn the_size_of_labels_set_by_templates_is_limited() {
 }
 
 #[test]
+fn decolorize_keeps_a_byte_of_a_binary_message_except_in_a_query_that_an_older_release_has_stored() {
+    let (labels, metadata) = (none(), &[("kafka_encoding", "value=binary")]);
+    let record = PipelineInput { timestamp: 0, line: "Bod\u{9b} error", labels: &labels, metadata };
+    for (dialect, line) in [(Dialect::V1, "Bodrror"), (Dialect::V2, record.line)] {
+        let pipeline = LogPipeline::in_dialect(&[PipelineStage::Decolorize], dialect).unwrap();
+        assert_eq!(pipeline.run(&record).unwrap().line, line);
+    }
+}
+
+#[test]
 fn decolorize_removes_control_sequences() {
     let lines = [
         ("[2022-11-04 22:17:57.811] \x1b[0;32mhttp\x1b[0m: GET", "[2022-11-04 22:17:57.811] http: GET"),

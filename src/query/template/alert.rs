@@ -64,13 +64,13 @@ impl AlertTemplate {
         ];
         let fields = VARIABLES.iter().zip(&values).map(|((_, field), value)| ((*field).to_owned(), value.clone()));
         let root = TemplateValue::Map(Rc::new(fields.collect()));
-        let no_record = TemplateContext { line: "", timestamp: 0, lookup: &|_| None };
+        let no_record = TemplateContext { line: "", timestamp: 0, lookup: &|_| None, has_bytes: false };
         render::render(&self.0, &no_record, Some([root].into_iter().chain(values).collect()), None)
     }
 
     /// Renders the template with a JSON document as `.`, and escapes what each action writes.
     pub fn render_document(&self, document: serde_json::Value, escape: Escape) -> Result<String, TemplateError> {
-        let no_record = TemplateContext { line: "", timestamp: 0, lookup: &|_| None };
+        let no_record = TemplateContext { line: "", timestamp: 0, lookup: &|_| None, has_bytes: false };
         render::render(&self.0, &no_record, Some(vec![of_json(document)]), Some(escape))
     }
 }

@@ -13,6 +13,7 @@ use crate::quantity;
 pub(super) struct FunctionCall<'c, 'r> {
     pub(super) name: &'static str,
     pub(super) args: &'c [TemplateValue<'r>],
+    pub(super) has_bytes: bool,
     pub(super) work: &'c mut TemplateWorkBudget,
 }
 

@@ -34,6 +34,8 @@ pub struct TemplateContext<'a> {
     pub timestamp: i64,
     /// Looks up a label for `.label`. A missing label renders as empty.
     pub lookup: &'a dyn Fn(&str) -> Option<&'a str>,
+    /// Whether characters of Latin-1 may stand for bytes, and so are not white space.
+    pub has_bytes: bool,
 }
 
 /// Returns the labels that a template names, as `.label` or `$.label`. An invalid template names none.

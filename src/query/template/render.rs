@@ -202,7 +202,12 @@ impl<'r, 'a: 'r> TemplateRenderer<'r, 'a> {
             TemplateExprKind::Or(parts) => return self.first_where(parts, true),
             TemplateExprKind::Call(function, args) => {
                 let args = self.values(args)?;
-                let mut call = FunctionCall { name: function.name, args: &args, work: &mut self.work };
+                let mut call = FunctionCall {
+                    name: function.name,
+                    args: &args,
+                    has_bytes: self.context.has_bytes,
+                    work: &mut self.work,
+                };
                 (function.run)(&mut call).map_err(error_here)?
             }
             TemplateExprKind::Regex(usage, regex, args) => {

@@ -109,7 +109,8 @@ fn replaced<'r>(text: &str, old: &str, new: &str, most: usize) -> Result<Templat
 }
 
 pub(super) fn trim<'r>(call: &mut FunctionCall<'_, 'r>) -> Result<TemplateValue<'r>, TemplateErrorKind> {
-    Ok(TemplateValue::text(call.text(0)?.trim().to_owned()))
+    let is_space = |c: char| c.is_whitespace() && !(call.has_bytes && ('\u{80}'..='\u{ff}').contains(&c));
+    Ok(TemplateValue::text(call.text(0)?.trim_matches(is_space).to_owned()))
 }
 
 /// Trims the given characters from the start, the end, or both.

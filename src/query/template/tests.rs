@@ -26,7 +26,8 @@ const LABELS: [(&str, &str); 16] = [
 
 fn rendered(template: &str) -> Result<String, TemplateError> {
     let lookup = |name: &str| LABELS.iter().find(|(label, _)| *label == name).map(|(_, value)| *value);
-    let context = TemplateContext { line: "The LINE", timestamp: 1_700_000_000_123_456_789, lookup: &lookup };
+    let context =
+        TemplateContext { line: "The LINE", timestamp: 1_700_000_000_123_456_789, lookup: &lookup, has_bytes: false };
     GoTemplate::new(template)?.render(&context)
 }
 
