@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use millpond_api::moves::MoveStage;
 use millpond_core::cluster::{ClusterCommand, ClusterState, RaftGroupView};
-use millpond_core::id::{NodeId, ShardId, ShardMapEpoch};
+use millpond_core::id::{NodeId, RaftIndex, ShardId, ShardMapEpoch};
 use millpond_core::placement::{
     MemberState, MoveId, NodePlacementState, ObservedClusterState, PlacementGoals, ProposedMove, ReplicaLocation,
     ReplicaMove, ShardView, plan_moves,
@@ -47,8 +47,9 @@ pub fn live_nodes<'r>(
     reports: impl IntoIterator<Item = &'r NodeReport>,
 ) -> BTreeSet<NodeId> {
     let led = reports.into_iter().flat_map(|report| &report.led);
-    let received = led.flat_map(|led| led.peers.iter().filter(|peer| peer.active).map(|peer| peer.node));
-    received.chain(connected).collect()
+    // Raft takes a new member for active before it has ever answered, as when a dead metadata voter becomes a learner.
+    let received = led.flat_map(|led| &led.peers).filter(|peer| peer.active && peer.matched > RaftIndex(0));
+    received.map(|peer| peer.node).chain(connected).collect()
 }
 
 impl<'a> MovePlanner<'a> {
@@ -187,7 +188,7 @@ fn stage(active_move: &ReplicaMove, led: Option<&LeaderReport>) -> MoveStage {
 mod tests {
     use millpond_core::cluster::{ClusterCommandOutcome, ClusterMember, cluster_id};
     use millpond_core::entry::GroupMembership;
-    use millpond_core::id::{DataDirId, RaftIndex, ReplicaId};
+    use millpond_core::id::{DataDirId, ReplicaId};
     use millpond_core::placement::{MoveReason, plan_initial};
 
     use super::super::report::FollowerReport;
@@ -264,6 +265,15 @@ mod tests {
             peer.active &= peer.node != silent;
         }
         assert!(!live_nodes([NodeId(1)], deaf.values()).contains(&silent));
+    }
+
+    #[test]
+    fn a_member_that_has_never_answered_is_no_sign_of_life() {
+        let mut reports = reports(&cluster());
+        for peer in reports.values_mut().flat_map(|report| &mut report.led).flat_map(|led| &mut led.peers) {
+            peer.matched = RaftIndex(0);
+        }
+        assert_eq!(live_nodes([NodeId(1)], reports.values()), [NodeId(1)].into());
     }
 
     #[test]
