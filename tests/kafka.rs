@@ -273,7 +273,7 @@ async fn a_pipeline_redacts_messages_but_its_other_stages_do_not_apply() {
     let (noise, secret, hidden) = (message("noise"), Some(&b"ann@example.com"[..]), Some(&b"[REDACTED]"[..]));
     let sent = Message {
         key: secret,
-        value: Some(b"\xff ann@example.com \0"),
+        value: Some(b"\xff ann@example.com jo@m\xc3\xbcnchen.de \xc3\xa9\0"),
         headers: &[(b"to", secret), (b"to", secret)],
         ..noise
     };
@@ -281,7 +281,7 @@ async fn a_pipeline_redacts_messages_but_its_other_stages_do_not_apply() {
     assert_eq!(connection.produce(TOPIC, 0, &batch(None, &[noise, sent])).await.unwrap(), Ok(0));
     let redacted = Message {
         key: hidden,
-        value: Some(b"\xff [REDACTED] \0"),
+        value: Some(b"\xff [REDACTED] [REDACTED] \xc3\xa9\0"),
         headers: &[(b"to", hidden), (b"to", hidden)],
         ..noise
     };

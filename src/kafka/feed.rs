@@ -5,9 +5,10 @@
 
 use std::borrow::Cow;
 use std::cell::LazyCell;
+use std::collections::BTreeMap;
 
 use millpond_base::label::{Labels, sent_name};
-use millpond_decode::protocol::kafka::{Message, replace_non_text};
+use millpond_decode::protocol::kafka::{Message, SentAs, StandIns, encode_with_bytes, sent_as};
 use millpond_query::partial::{NameValuePairs, PartialRecord, lists_kafka_exceptions};
 use millpond_query::pipeline::{LabelOrigin, LogPipeline, PipelineInput};
 
@@ -47,14 +48,21 @@ pub(crate) fn with_message<T>(
         }
     };
     let output = run((line.clone(), metadata.clone()));
-    let other_bytes = |text: Option<&str>| text.unwrap_or_default().chars().map(other_byte).collect();
-    let swapped = LazyCell::new(|| replace_non_text(line, metadata, other_bytes));
-    let with_other_bytes = LazyCell::new(|| run(swapped.clone()));
-    let is_part_of_binary = |text: &str| {
-        let fields = metadata.iter().zip(&swapped.1).map(|((_, own), (_, copy))| (own, copy));
-        fields.chain([(line, &swapped.0)]).any(|(own, copy)| own != copy && own.contains(text))
+    let forms = LazyCell::new(|| sent_as(line, metadata));
+    let run_copy = |replace: fn(&str, SentAs) -> String| {
+        let fields = metadata.iter().zip(&forms.1).map(|((name, text), form)| (name.clone(), replace(text, *form)));
+        run((replace(line, forms.0), fields.collect()))
     };
-    let without_nulls = LazyCell::new(|| run(replace_non_text(line, metadata, |text| text.unwrap_or(NULL).to_owned())));
+    let with_other_bytes = LazyCell::new(|| run_copy(other_bytes));
+    let without_nulls =
+        LazyCell::new(|| run_copy(|text, form| if form == SentAs::Null { NULL } else { text }.to_owned()));
+    let stored_bytes = LazyCell::new(|| {
+        let values = metadata.iter().map(|(_, text)| text).zip(&forms.1).chain([(line, &forms.0)]);
+        let characters = values.flat_map(|(text, form)| text.chars().filter_map(|it| Some((it, byte_of(it, *form)?))));
+        let mut bytes = BTreeMap::new();
+        bytes.extend(characters);
+        bytes
+    });
     let sent = |name: Option<&str>, text| {
         if str::is_empty(text) && without_nulls.values(name).any(|copy| copy == NULL) {
             return None;
@@ -63,9 +71,8 @@ pub(crate) fn with_message<T>(
             return Some(Cow::from(text.as_bytes()));
         }
         let bytes = with_other_bytes.values(name).find_map(|copy| bytes_of(text, copy));
-        // A pattern with characters beyond ASCII may not match the copy.
-        let bytes = bytes.or_else(|| is_part_of_binary(text).then(|| to_bytes(text, |_| true)));
-        Some(bytes.map_or(text.as_bytes().into(), Cow::from))
+        // A pattern or function may treat the copy differently, and then only the stored values tell.
+        Some(bytes.unwrap_or_else(|| encode_with_bytes(text, |it| stored_bytes.get(&it).copied())).into())
     };
     let values = Vec::from_iter(output.fields.iter().map(|(name, value)| sent(Some(name), value)));
     let names = output.fields.iter().map(|(name, _)| sent_name(name).as_bytes());
@@ -84,16 +91,29 @@ impl Output {
     }
 }
 
-/// Replaces a character that may stand for a byte with a Cyrillic letter, which has the same length and which no stage removes.
-fn other_byte(character: char) -> char {
-    let byte = u8::try_from(character).ok().filter(|byte| !byte.is_ascii());
-    byte.and_then(|byte| char::from_u32(0x380 + u32::from(byte))).unwrap_or(character)
+fn byte_of(character: char, form: SentAs) -> Option<u8> {
+    if let SentAs::Binary(stand_ins) = form { stand_ins.byte(character) } else { None }
+}
+
+/// Returns the byte that a character stands for if it is from a binary value.
+fn possible_byte(character: char) -> Option<u8> {
+    StandIns::Latin1.byte(character).or(StandIns::Phonetic.byte(character))
+}
+
+/// Returns a Cyrillic letter, which has the length of a stand-in and which no stage removes.
+fn other_byte(byte: u8) -> char {
+    char::from_u32(0x380 + u32::from(byte)).expect("it is below the surrogates")
+}
+
+fn other_bytes(text: &str, form: SentAs) -> String {
+    text.chars().map(|character| byte_of(character, form).map_or(character, other_byte)).collect()
 }
 
 /// Returns true if a copy has a field under the name `other`. A parser may have taken it from bytes, of which some become underscores.
 fn is_spelling_of(name: &str, other: &str) -> bool {
-    let is_same =
-        |(own, other): (char, char)| own == other || other_byte(own) == other || own == '_' && !other.is_ascii();
+    let is_same = |(own, other): (char, char)| {
+        own == other || possible_byte(own).map(other_byte) == Some(other) || own == '_' && !other.is_ascii()
+    };
     name.chars().zip(other.chars()).all(is_same) && name.chars().count() == other.chars().count()
 }
 
@@ -105,20 +125,7 @@ fn beyond_ascii(text: &str) -> impl Iterator<Item = char> {
 fn bytes_of(text: &str, copy: &str) -> Option<Vec<u8>> {
     let mut others = beyond_ascii(copy);
     let is_aligned = beyond_ascii(text).count() == beyond_ascii(copy).count();
-    is_aligned.then(|| to_bytes(text, |own| others.next() != Some(own)))
-}
-
-/// Encodes text as UTF-8, except for the characters beyond ASCII for which `is_byte` returns true.
-fn to_bytes(text: &str, mut is_byte: impl FnMut(char) -> bool) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(text.len());
-    for character in text.chars() {
-        let is_byte = character.is_ascii() || is_byte(character);
-        match u8::try_from(character).ok().filter(|_| is_byte) {
-            Some(byte) => bytes.push(byte),
-            None => bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
-        }
-    }
-    bytes
+    is_aligned.then(|| encode_with_bytes(text, |own| (others.next() != Some(own)).then(|| possible_byte(own))?))
 }
 
 #[cfg(test)]
@@ -127,14 +134,47 @@ mod tests {
 
     use super::*;
 
+    fn record(line: &str, encoding: &str) -> PartialRecord {
+        let metadata = vec![("kafka_encoding".into(), encoding.into())];
+        PartialRecord { stream: 0, offset: 0, timestamp: 0, line: line.into(), metadata, parsed: Vec::new() }
+    }
+
     #[test]
     fn a_binary_value_with_an_escape_keeps_its_bytes_under_a_binary_key() {
-        let (line, metadata) =
-            ("{\"größe\u{9f}\":\"Müller\\n\"}".into(), vec![("kafka_encoding".into(), "value=binary".into())]);
-        let record = PartialRecord { stream: 0, offset: 0, timestamp: 0, line, metadata, parsed: Vec::new() };
+        let record = record("{\"größe\u{9f}\":\"Müller\\n\"}", "value=binary");
         let stages = LogPipeline::new(&[PipelineStage::Unicode, PipelineStage::Json(Vec::new())]).unwrap();
         with_message(&stages, &Labels::new([("app", "a")]), &record, |message| {
             assert_eq!(message.headers.last().unwrap().1, Some(&b"M\xfcller\n"[..]));
         });
+    }
+
+    fn value(stages: &[PipelineStage], record: &PartialRecord) -> Vec<u8> {
+        let value = |message: &Message<'_>| message.value.unwrap().to_vec();
+        with_message(&LogPipeline::new(stages).unwrap(), &Labels::new([("app", "a")]), record, value)
+    }
+
+    #[test]
+    fn no_byte_of_a_binary_value_is_removed_as_white_space_or_a_control_character() {
+        let stages = [PipelineStage::Decolorize, PipelineStage::LineFormat("{{ __line__ | trim }}".into())];
+        for (first, encoding) in [(0, "value=binary"), (0x200, "value=hybrid")] {
+            for byte in 0x80..=0xff {
+                let line = format!(" {0}m\x1b[31m{0}\n", char::from_u32(first + u32::from(byte)).unwrap());
+                assert_eq!(value(&stages, &record(&line, encoding)), [byte, b'm', byte]);
+            }
+        }
+        assert_eq!(value(&stages, &record("\u{a0}\u{9b}31mé\u{85}", "key=null")), "é".as_bytes());
+    }
+
+    #[test]
+    fn a_value_keeps_its_bytes_and_its_text_beside_a_converted_key() {
+        let stages = [PipelineStage::LineFormat("{{ printf `%q` .kafka_key }} {{ __line__ }}".into())];
+        for (line, encoding, sent) in [
+            ("Müller 中", "key=binary,value=binary", &b"M\xfcller \xe4\xb8\xad"[..]),
+            ("Müller\u{2fc}", "key=binary,value=hybrid", b"M\xc3\xbcller\xfc"),
+        ] {
+            let mut record = record(line, encoding);
+            record.metadata.push(("kafka_key".into(), "\u{90}".into()));
+            assert_eq!(value(&stages, &record), [br#""\u0090" "#, sent].concat());
+        }
     }
 }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use millpond_core::id::IdempotencyKey;
-use millpond_core::protocol::kafka::{DecodedBatch, Producer, TopicFormat, decode, line_bytes_max, stable_cost};
+use millpond_core::protocol::kafka::{
+    DecodedBatch, Producer, TopicFormat, decode, line_bytes_max, reveal_text, stable_cost,
+};
 use millpond_core::protocol::{DecodedRequest, ProtocolError, TimestampBounds};
 use millpond_core::routing::{RequestPart, ShardFamily, split_for_shard};
 use millpond_core::shard::SubBatchSequence;
@@ -39,11 +41,15 @@ pub(super) fn prepare(
         let request = EncodedIngestRequest { refusals, ..EncodedIngestRequest::new(reservation, 0, 0) };
         return Ok(SplitIngestRequest::new(request, tenant, rules, Vec::new()));
     }
-    let parts = if is_rejected || streams.is_empty() {
+    let mut parts = if is_rejected || streams.is_empty() {
         vec![RequestPart { shard: *shard, part: 0, streams: Vec::new() }]
     } else {
         split_for_shard(streams, *shard, rules.part_bytes_max, stable_cost)
     };
+    if *format == TopicFormat::Raw {
+        let streams = parts.iter_mut().flat_map(|part| &mut part.streams);
+        streams.flat_map(|stream| &mut stream.records).for_each(|record| reveal_text(record, rules.version));
+    }
     let hash = |rest: &[&[u8]]| {
         let topic = [tenant.as_bytes(), b"\xffq", topic.as_bytes(), b"\xff"];
         IdempotencyKey(xxh3_128(&[&topic, rest].concat().concat()))

@@ -11,6 +11,7 @@ use millpond_core::limits::{LINE_BYTES_MAX, METADATA_FIELDS_MAX};
 use millpond_core::protocol::TimestampBounds;
 use millpond_core::protocol::kafka::{
     BatchHeader, BatchWriter, Compression, DecodedBatch, Message, Producer, StoredMessage, TopicFormat, decode,
+    reveal_text,
 };
 use millpond_shim::allocations::peak_of;
 
@@ -41,6 +42,7 @@ const TEXTS: &[&[u8]] = &[
     b"original_timestamp",
     b"header_a",
     b"value=null,0=binary",
+    b"\xc3\xa9\xca\xbc\xe4\xb8\xad\xe4",
     b"\xff\x00\xc3",
     "caf\u{e9} \u{1f980}".as_bytes(),
     b" padded\r\n",
@@ -150,6 +152,8 @@ fn decode_within(batch: &Bytes, available: usize) -> Result<Option<DecodedBatch>
 fn restore(decoded: &DecodedBatch) -> Option<Vec<u8>> {
     let mut writer = BatchWriter::default();
     for (offset, record) in (0..).zip(decoded.request.streams.iter().flat_map(|stream| &stream.records)) {
+        let mut record = record.clone();
+        reveal_text(&mut record, ClusterVersion::NEWEST);
         let fields = record.metadata.iter().map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned()));
         let fields: Vec<_> = fields.collect();
         let stored = StoredMessage::new(record.timestamp, record.line.as_str(), &fields);

@@ -10,9 +10,10 @@
 //! The field `kafka_encoding` lists the exceptions, such as `value=null,2=binary`. Each names `value`, `key` or a header's index:
 //!
 //! - `null`: the empty text stands for null.
-//! - `binary`: the bytes are not UTF-8, and each is stored as the character with its number (Latin-1). Unlike Base64, this leaves the text
-//!   inside a binary message open to search and redaction.
-//! - `binary-name`: the same for a header's name.
+//! - `binary`: the bytes are not UTF-8, and characters of Latin-1 stand for some. Unlike Base64, this leaves the text inside a binary
+//!   message open to search and redaction.
+//! - `hybrid`: the same with [`StandIns::Phonetic`].
+//! - `binary-name`: a header's name is not UTF-8, and is stored as Latin-1.
 //! - `numbered`: the name has a suffix such as `_2`, because queries could not tell it from a later header's.
 //! - `marked`: the same with [`NUMBER_MARK`], because only Loki's routes could not.
 
@@ -21,12 +22,14 @@ use std::collections::BTreeSet;
 use std::fmt::{Display, Write as _};
 
 use bytes::Bytes;
+use millpond_base::id::ClusterVersion;
 pub(super) use millpond_base::label::KAFKA_ENCODING_FIELD as ENCODING_FIELD;
 use millpond_base::label::{NUMBER_MARK, Spelling, label_name};
 use millpond_base::limits::{KAFKA_LINE_BYTES_MAX, LABEL_NAME_BYTES_MAX};
 use millpond_base::record::{Record, SharedText};
 use millpond_base::routing::{FIELD_BYTES, record_cost};
 
+use super::stand_ins::{StandIns, latin1, latin1_len};
 use super::{Header, Message};
 use crate::normalize::{DETECTED_LEVEL, HEADER_PREFIX, ORIGINAL_TIMESTAMP, TextPairs, level_of_fields};
 use crate::protocol::{MemoryReservationCallback, ProtocolError};
@@ -34,6 +37,7 @@ use crate::protocol::{MemoryReservationCallback, ProtocolError};
 const KEY_FIELD: &str = "kafka_key";
 const NULL: &str = "null";
 const BINARY: &str = "binary";
+const HYBRID: &str = "hybrid";
 const BINARY_NAME: &str = "binary-name";
 const NUMBERED: &str = "numbered";
 const MARKED: &str = "marked";
@@ -206,26 +210,73 @@ fn within_limit(bytes: &[u8], limit: usize) -> &[u8] {
     &bytes[..bytes.len().min(limit + 1)]
 }
 
-pub(super) fn latin1_len(bytes: &[u8]) -> usize {
-    bytes.iter().map(|byte| char::from(*byte).len_utf8()).sum()
+/// Returns a function that takes the names of a record's fields in order, and says what the list of exceptions calls each.
+fn places() -> impl FnMut(&str) -> Option<String> {
+    let mut headers = 0_usize..;
+    move |name| {
+        if name == KEY_FIELD {
+            return Some("key".to_owned());
+        }
+        header_name(name).and_then(|_| headers.next()).map(|index| index.to_string())
+    }
 }
 
-fn latin1(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(latin1_len(bytes));
-    text.extend(bytes.iter().map(|byte| char::from(*byte)));
-    text
-}
-
-/// The inverse of [`latin1`]. Other characters, which a redaction may have inserted, stay UTF-8.
-fn bytes_of_latin1(text: &str) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(text.len());
-    for character in text.chars() {
-        match u8::try_from(character) {
-            Ok(byte) => bytes.push(byte),
-            Err(_) => bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
+/// Turns the UTF-8 inside a decoded record's binary values back into text, so that it can be searched, redacted and deleted.
+///
+/// Until then, each byte is a character of Latin-1. Limits and the parts of a batch go by that size, which is the same in every build.
+pub fn reveal_text(Record { line, metadata, .. }: &mut Record, version: ClusterVersion) {
+    let Some(at) = metadata.iter().position(|(name, _)| name.as_bytes() == ENCODING_FIELD.as_bytes()) else { return };
+    let mut exceptions = Vec::from_iter(metadata[at].1.as_str().split(',').map(str::to_owned));
+    let mut place = places();
+    let fields = metadata.iter_mut().filter_map(|(name, value)| Some((place(name.as_str())?, value)));
+    for (place, text) in fields.chain([("value".to_owned(), line)]) {
+        let binary = format!("{place}={BINARY}");
+        let Some(exception) = exceptions.iter_mut().find(|exception| **exception == binary) else { continue };
+        let bytes = StandIns::Latin1.bytes(text.as_str());
+        let stand_ins = StandIns::for_value(&bytes, version);
+        *text = stand_ins.text(&bytes).into();
+        if stand_ins == StandIns::Phonetic {
+            *exception = format!("{place}={HYBRID}");
         }
     }
-    bytes
+    metadata[at].1 = exceptions.join(",").into();
+}
+
+/// How a value was sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SentAs {
+    Text,
+    Null,
+    Binary(StandIns),
+}
+
+/// The content of a record's field `kafka_encoding`.
+struct Exceptions<'a>(BTreeSet<&'a str>);
+
+impl<'a> Exceptions<'a> {
+    fn of(fields: &'a [(String, String)]) -> Self {
+        Self(field(fields, ENCODING_FIELD.as_bytes()).into_iter().flat_map(|list| list.split(',')).collect())
+    }
+
+    fn has(&self, place: &dyn Display, exception: &str) -> bool {
+        !self.0.is_empty() && self.0.contains(&*format!("{place}={exception}"))
+    }
+
+    fn sent_as(&self, place: &dyn Display, text: &str) -> SentAs {
+        if text.is_empty() && self.has(place, NULL) {
+            SentAs::Null
+        } else if self.has(place, BINARY) {
+            SentAs::Binary(StandIns::Latin1)
+        } else if self.has(place, HYBRID) {
+            SentAs::Binary(StandIns::Phonetic)
+        } else {
+            SentAs::Text
+        }
+    }
+}
+
+fn field<'a>(fields: &'a [(String, String)], wanted: &[u8]) -> Option<&'a str> {
+    fields.iter().find(|(name, _)| name.as_bytes() == wanted).map(|(_, value)| &**value)
 }
 
 type StoredBytes<'a> = Option<Cow<'a, [u8]>>;
@@ -242,30 +293,28 @@ pub struct StoredMessage<'a> {
 impl<'a> StoredMessage<'a> {
     /// Any protocol can write a record with the topic's label, so fields that make no sense are ignored.
     pub fn new(timestamp: i64, line: &'a str, fields: &'a [(String, String)]) -> Self {
-        let field =
-            |wanted: &[u8]| fields.iter().find(|(name, _)| name.as_bytes() == wanted).map(|(_, value)| &**value);
-        let exceptions: BTreeSet<_> =
-            field(ENCODING_FIELD.as_bytes()).into_iter().flat_map(|list| list.split(',')).collect();
-        let has = |place: &dyn Display, exception: &str| {
-            !exceptions.is_empty() && exceptions.contains(&*format!("{place}={exception}"))
-        };
-        let bytes =
-            |text: &'a str, is_binary| if is_binary { bytes_of_latin1(text).into() } else { text.as_bytes().into() };
-        let restore = |text: &'a str, place: &dyn Display| {
-            (!(text.is_empty() && has(place, NULL))).then(|| bytes(text, has(place, BINARY)))
+        let exceptions = Exceptions::of(fields);
+        let restore = |text: &'a str, place: &dyn Display| match exceptions.sent_as(place, text) {
+            SentAs::Text => Some(text.as_bytes().into()),
+            SentAs::Null => None,
+            SentAs::Binary(stand_ins) => Some(stand_ins.bytes(text).into()),
         };
         let headers = fields.iter().filter_map(|(name, value)| Some((header_name(name)?, value)));
         let headers = headers.enumerate().map(|(index, (name, value))| {
             let name = name
                 .rsplit_once(['_', NUMBER_MARK])
-                .filter(|_| has(&index, NUMBERED) || has(&index, MARKED))
+                .filter(|_| exceptions.has(&index, NUMBERED) || exceptions.has(&index, MARKED))
                 .map_or(name, |(name, _)| name);
-            (bytes(name, has(&index, BINARY_NAME)), restore(value, &index))
+            let is_binary = exceptions.has(&index, BINARY_NAME);
+            (
+                if is_binary { StandIns::Latin1.bytes(name).into() } else { name.as_bytes().into() },
+                restore(value, &index),
+            )
         });
-        let original = field(ORIGINAL_TIMESTAMP.as_bytes()).and_then(|time| time.parse().ok());
+        let original = field(fields, ORIGINAL_TIMESTAMP.as_bytes()).and_then(|time| time.parse().ok());
         Self {
             timestamp: original.unwrap_or(timestamp.div_euclid(1_000_000)),
-            key: field(KEY_FIELD.as_bytes()).and_then(|key| restore(key, &"key")),
+            key: field(fields, KEY_FIELD.as_bytes()).and_then(|key| restore(key, &"key")),
             value: restore(line, &"value"),
             headers: headers.collect(),
         }
@@ -278,22 +327,10 @@ impl<'a> StoredMessage<'a> {
     }
 }
 
-/// Returns a copy of a record in which `replace` has changed each value that was not sent as text. It gets `None` for a null.
-pub fn replace_non_text(
-    line: &str,
-    fields: &[(String, String)],
-    replace: impl Fn(Option<&str>) -> String,
-) -> (String, Vec<(String, String)>) {
-    let sent = StoredMessage::new(0, line, fields);
-    let copy = |text: &str, bytes: Option<&StoredBytes<'_>>| match bytes {
-        Some(None) => replace(None),
-        Some(Some(Cow::Owned(_))) => replace(Some(text)),
-        Some(Some(Cow::Borrowed(_))) | None => text.to_owned(),
-    };
-    let mut headers = sent.headers.iter().map(|(_, value)| value);
-    let field = |(name, text): &(String, String)| {
-        let bytes = if name == KEY_FIELD { Some(&sent.key) } else { header_name(name).and_then(|_| headers.next()) };
-        (name.clone(), copy(text, bytes))
-    };
-    (copy(line, Some(&sent.value)), fields.iter().map(field).collect())
+/// Returns how a record's line was sent, and each of its fields.
+pub fn sent_as(line: &str, fields: &[(String, String)]) -> (SentAs, Vec<SentAs>) {
+    let (exceptions, mut place) = (Exceptions::of(fields), places());
+    let of_field =
+        |(name, text): &(String, String)| place(name).map_or(SentAs::Text, |at| exceptions.sent_as(&at, text));
+    (exceptions.sent_as(&"value", line), fields.iter().map(of_field).collect())
 }

@@ -4,6 +4,7 @@ mod batch;
 mod compression;
 mod message;
 mod payload;
+mod stand_ins;
 #[cfg(test)]
 mod tests;
 
@@ -16,9 +17,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use self::batch::MessageReader;
 pub use self::batch::{BatchError, BatchHeader, BatchWriter, Header, Message, Producer};
 pub use self::compression::Compression;
-use self::message::{RecordBuilder, latin1_len};
-pub use self::message::{StoredMessage, describes_encoding, keep_header_prefix, replace_non_text, stable_cost};
+use self::message::RecordBuilder;
+pub use self::message::{
+    SentAs, StoredMessage, describes_encoding, keep_header_prefix, reveal_text, sent_as, stable_cost,
+};
 pub use self::payload::{Payload, StoredRecord};
+use self::stand_ins::latin1_len;
+pub use self::stand_ins::{StandIns, encode_with_bytes};
 use super::validate::{self, MetadataBuilder, RecordValidator, SentTimestamp};
 use super::{BodyPosition, DecodedRequest, MemoryReservationCallback, ProtocolError, TimestampBounds};
 use crate::normalize::RecordRepair;
@@ -40,7 +45,7 @@ pub fn line_bytes_max(version: ClusterVersion) -> usize {
     if version < ClusterVersion::RECOVERY { LINE_BYTES_MAX } else { KAFKA_LINE_BYTES_MAX }
 }
 
-/// Returns true if a raw message needs [`ClusterVersion::RECOVERY`]. A binary one is stored as Latin-1.
+/// Returns true if a raw message needs [`ClusterVersion::RECOVERY`]. A binary one is measured as Latin-1.
 fn was_too_large(message: &Message<'_>) -> bool {
     let value = message.value.unwrap_or_default();
     value.len() > LINE_BYTES_MAX

@@ -203,11 +203,20 @@ fn insert_nested(mut object: &mut Map<String, Value>, mut name: &str, text: &str
         (object, name) = (inner.as_object_mut().expect("the member is an object"), rest);
     }
     let list = text.starts_with('[').then(|| serde_json::from_str(text).ok()).flatten();
-    let list = list.filter(|list| depth(list) <= NESTING_MAX);
+    let list = list.filter(|list| depth(list) <= NESTING_MAX && !is_rounded(list));
     object.entry(name).or_insert_with(|| list.unwrap_or_else(|| text.into()));
 }
 
+fn children(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten().chain(value.as_object().into_iter().flat_map(Map::values))
+}
+
 fn depth(value: &Value) -> usize {
-    let inner = value.as_array().into_iter().flatten().chain(value.as_object().into_iter().flat_map(Map::values));
-    usize::from(value.is_array() || value.is_object()) + inner.map(depth).max().unwrap_or(0)
+    usize::from(value.is_array() || value.is_object()) + children(value).map(depth).max().unwrap_or(0)
+}
+
+/// Returns true if the value may have had an integer of more than 64 bits.
+fn is_rounded(value: &Value) -> bool {
+    value.is_f64() && value.as_f64().is_some_and(|number| number.abs() >= 2_f64.powi(63))
+        || children(value).any(is_rounded)
 }

@@ -177,7 +177,8 @@ fn an_invalid_header_is_refused_with_its_cause() {
 }
 
 fn any_bytes() -> impl Strategy<Value = Vec<u8>> {
-    prop_oneof!["[a_.2é]{0,3}".prop_map(String::into_bytes), prop::collection::vec(any::<u8>(), 0..6)]
+    let part = prop_oneof!["[a_.2éʼ中]{0,3}".prop_map(String::into_bytes), prop::collection::vec(any::<u8>(), 0..4)];
+    prop::collection::vec(part, 1..3).prop_map(|parts| parts.concat())
 }
 
 proptest! {
@@ -189,11 +190,32 @@ proptest! {
         key in prop::option::of(any_bytes()),
         value in prop::option::of(any_bytes()),
         headers in prop::collection::vec((any_bytes(), prop::option::of(any_bytes())), 0..8),
+        version in prop::sample::select(&[ClusterVersion::KAFKA, ClusterVersion::NEWEST][..]),
     ) {
         let headers: Vec<Header<'_>> = headers.iter().map(|(name, value)| (&**name, value.as_deref())).collect();
         let sent = Message { timestamp, key: key.as_deref(), value: value.as_deref(), headers: &headers };
-        let (record, fields) = (record(sent), fields(&record(sent)));
+        let mut record = record(sent);
+        let cost = record_cost(&record);
+        reveal_text(&mut record, version);
+        assert!(record_cost(&record) <= cost);
+        let fields = fields(&record);
         StoredMessage::new(record.timestamp, record.line.as_str(), &fields).with_message(|restored| assert_eq!(*restored, sent));
+    }
+}
+
+#[test]
+fn text_inside_a_binary_value_is_stored_as_text_as_far_as_all_nodes_can_restore_it() {
+    let (old, new) = (ClusterVersion::KAFKA, ClusterVersion::RECOVERY);
+    for (value, version, line, encoding) in [
+        (&b"M\xfcller"[..], new, "Müller", "value=binary"),
+        (b"\xe5\xaf\x86=1 \xe4", old, "密=1 ä", "value=binary"),
+        (b"M\xc3\xbcller \xe4", new, "Müller \u{2e4}", "value=hybrid"),
+        (b"M\xc3\xbcller \xe4", old, "MÃ¼ller ä", "value=binary"),
+    ] {
+        let mut record = record(Message { value: Some(value), ..text("") });
+        reveal_text(&mut record, version);
+        assert_eq!(record.line.as_str(), line);
+        assert!(fields(&record).contains(&("kafka_encoding".into(), encoding.into())));
     }
 }
 
@@ -288,6 +310,14 @@ fn a_consumer_can_tell_an_event_without_a_message_from_a_message_that_is_json() 
     let event =
         |at: usize| serde_json::from_slice::<serde_json::Value>(&consumed(Payload::Beats, &stored[at])).unwrap();
     assert_eq!((&event(0)["message"], &event(1)["a"]), (&r#"{"a":1}"#.into(), &1.into()));
+}
+
+#[test]
+fn a_list_stays_text_if_a_number_in_it_would_be_rounded() {
+    let sent = br#"{"message":"paid","ids":[89014103211118510720],"sizes":[18446744073709551615,0.5]}"#;
+    let stored = payloads(TopicFormat::Beats, &[sent]).unwrap().remove(0);
+    let event = String::from_utf8(consumed(Payload::Beats, &stored)).unwrap();
+    assert!(event.contains(r#""[89014103211118510720]""#) && event.contains(":[18446744073709551615,0.5]"), "{event}");
 }
 
 #[test]

@@ -1,0 +1,72 @@
+//! Stores bytes that are not UTF-8 as characters.
+
+use millpond_base::id::ClusterVersion;
+
+/// The 128 characters that stand for the bytes above 127 in a binary value. Each takes two bytes, and the other characters are UTF-8 text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StandIns {
+    /// U+0080 to U+00FF, which leaves text in Latin-1 readable.
+    Latin1 = 0,
+    /// U+0280 to U+02FF, which text rarely has. They serve a value whose UTF-8 text has characters of Latin-1.
+    Phonetic = 0x200,
+}
+
+impl StandIns {
+    /// Chooses those that hide the least text. Older nodes know only Latin-1.
+    pub(super) fn for_value(bytes: &[u8], version: ClusterVersion) -> Self {
+        let has_latin1 = || bytes.array_windows().any(|pair| matches!(pair, [0xc2 | 0xc3, 0x80..=0xbf]));
+        if version >= ClusterVersion::RECOVERY && has_latin1() { Self::Phonetic } else { Self::Latin1 }
+    }
+
+    /// Returns the byte above 127 that a character stands for.
+    pub fn byte(self, character: char) -> Option<u8> {
+        u8::try_from(u32::from(character).checked_sub(self as u32)?).ok().filter(|byte| !byte.is_ascii())
+    }
+
+    fn character(self, byte: u8) -> char {
+        char::from_u32(self as u32 + u32::from(byte)).expect("it is below the surrogates")
+    }
+
+    /// Keeps what is UTF-8, unless it could be taken for a stand-in. The result is no longer than in Latin-1.
+    pub(super) fn text(self, bytes: &[u8]) -> String {
+        let mut text = String::with_capacity(latin1_len(bytes));
+        for chunk in bytes.utf8_chunks() {
+            for character in chunk.valid().chars() {
+                if self.byte(character).is_some() {
+                    text.extend(character.encode_utf8(&mut [0; 4]).bytes().map(|byte| self.character(byte)));
+                } else {
+                    text.push(character);
+                }
+            }
+            text.extend(chunk.invalid().iter().map(|byte| self.character(*byte)));
+        }
+        text
+    }
+
+    /// The inverse of [`Self::text`] and [`latin1`].
+    pub(super) fn bytes(self, text: &str) -> Vec<u8> {
+        encode_with_bytes(text, |character| self.byte(character))
+    }
+}
+
+/// Encodes text as UTF-8, except for the characters beyond ASCII for which `byte` returns one.
+pub fn encode_with_bytes(text: &str, mut byte: impl FnMut(char) -> Option<u8>) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(text.len());
+    for character in text.chars() {
+        match u8::try_from(character).ok().filter(u8::is_ascii).or_else(|| byte(character)) {
+            Some(byte) => bytes.push(byte),
+            None => bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
+        }
+    }
+    bytes
+}
+
+pub(super) fn latin1_len(bytes: &[u8]) -> usize {
+    bytes.iter().map(|byte| char::from(*byte).len_utf8()).sum()
+}
+
+pub(super) fn latin1(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(latin1_len(bytes));
+    text.extend(bytes.iter().map(|byte| char::from(*byte)));
+    text
+}
