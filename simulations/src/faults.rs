@@ -55,7 +55,11 @@ pub async fn inject_all(injector: Arc<FaultInjector>, case: &SimulationCase) {
         injector.observed.trace.line(format_args!("fault: {:?}", timed.fault));
         let lasts = millis(duration_ms(&timed.fault));
         injector.observed.fault(lasts);
-        injector.observed.mark(MarkKind::Fault, lasts, targets(&timed.fault), format_args!("{:?}", timed.fault));
+        let nodes = targets(&timed.fault);
+        // Most faults then do nothing.
+        let is_down = matches!(nodes[..], [node] if injector.live_node(node.0).is_none());
+        let remark = if is_down { ", while the node is down" } else { "" };
+        injector.observed.mark(MarkKind::Fault, lasts, nodes, format_args!("{:?}{remark}", timed.fault));
         injector.inject(timed.fault.clone(), end);
     }
 }
@@ -234,9 +238,13 @@ impl FaultInjector {
     }
 
     fn with_live_node(&self, node: u64, inject: impl FnOnce(&Arc<SimNode>)) {
-        if let Some(node) = self.node(node).filter(|node| node.desired_state() == DesiredNodeState::Running) {
+        if let Some(node) = self.live_node(node) {
             inject(node);
         }
+    }
+
+    fn live_node(&self, node: u64) -> Option<&Arc<SimNode>> {
+        self.node(node).filter(|node| node.desired_state() == DesiredNodeState::Running)
     }
 
     /// Injects a fault that destroys a node's data, once every Raft group can tolerate the loss.

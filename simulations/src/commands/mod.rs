@@ -66,13 +66,11 @@ pub(crate) fn run_and_report(case: SimulationCase, args: &RunCaseArgs, again: &s
     }
     let (outcome, picture) =
         outcome::run_case(case, args.trace.as_deref(), args.html.is_some().then(Picture::default))?;
-    if let Some(path) = &args.html {
+    let drawn = args.html.as_ref().map(|path| {
         let title = format!("Seed {} with {} nodes", outcome.case.seed, outcome.case.nodes);
-        let page = picture
-            .with_context(|| format!("cannot draw the run: {}", outcome.report.violations.join("; ")))?
-            .page(&title, again);
-        fs::write(path, page).with_context(|| format!("writing {}", path.display()))?;
-    }
+        let page = picture.context("cannot draw the run")?.page(&title, again);
+        fs::write(path, page).with_context(|| format!("writing {}", path.display()))
+    });
     let passed = outcome.report.violations.is_empty();
     if args.json {
         output!("{}\n", serde_json::to_string(&outcome).expect("plain data"));
@@ -93,6 +91,7 @@ pub(crate) fn run_and_report(case: SimulationCase, args: &RunCaseArgs, again: &s
         let case = outcome.case.clone();
         output!("{}", failure::describe(&case, &ChildExit::Finished(Box::new(outcome)), again));
     }
+    drawn.transpose()?;
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
