@@ -3,19 +3,13 @@
 use std::fs;
 use std::time::Duration;
 
-use millpond_client::http::{Client, PushStreamEncoder, encode};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, interval, sleep};
+use tokio::time::sleep;
 
+use super::ledger::Ledger;
 use super::note;
+use super::probes::Prober;
 use super::site::{NODES, SHARDS, Site};
-use crate::harness::now;
 use crate::harness::outage::ProxyMode;
-
-/// The interval between the writes that measure an outage.
-const PROBE_INTERVAL: Duration = Duration::from_millis(250);
-/// Enough streams for a write to need every shard.
-const PROBE_STREAMS: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -106,39 +100,18 @@ impl Fault {
         self.heal(site, node).await;
     }
 
-    /// Like [`Self::endure`], while a client uses a healthy node. Returns how the cluster failed it, if it did.
-    pub async fn endure_while_serving(self, site: &mut Site, node: u64, lasts: Duration) -> Option<String> {
-        let url = site.world.url(next(next(node)));
-        let credentials = site.world.cluster.credentials().unwrap().tenant("probe").unwrap();
-        let client = Client::with_credentials(self.outage_max(), credentials);
+    /// Like [`Self::endure`], while a client uses a healthy node until the cluster has recovered.
+    pub async fn endure_while_serving(self, site: &mut Site, ledger: &Ledger, node: u64, lasts: Duration) {
+        let prober = Prober::start(site, next(next(node)), self.outage_max());
+        let fault = format!("{self:?} on node {node} for {lasts:?}");
         self.inject(site, node).await;
-        let outage = longest_outage(&client, &url, lasts).await;
-        let answer = site.operator.attempt(&["stats", "--tenant", "probe", "--since", "5s", "--node", &url]).await;
-        let report = format!("{self:?} on node {node} for {lasts:?}: writes paused for up to {outage:.2?}");
-        note(&report);
+        sleep(lasts).await;
+        if let Err(why) = prober.query(&site.operator).await {
+            ledger.violation(format!("{fault}: a query failed: {why}"));
+        }
         self.heal(site, node).await;
-        let late = (outage > self.outage_max()).then_some(report);
-        late.or(answer.err().map(|why| format!("{self:?} on node {node}: a query failed after {lasts:?}: {why}")))
+        let (outage, wrong) = prober.finish(&site.operator).await;
+        let report = format!("{fault}: writes paused for up to {outage:.2?}, and {wrong} were lost or duplicated");
+        if outage > self.outage_max() || wrong > 0 { ledger.violation(report) } else { note(report) }
     }
-}
-
-/// Returns the longest time from any moment until a write that began after it was acknowledged.
-async fn longest_outage(client: &Client, url: &str, lasts: Duration) -> Duration {
-    let (mut probes, mut ticks, began) = (JoinSet::new(), interval(PROBE_INTERVAL), Instant::now());
-    while ticks.tick().await < began + lasts {
-        let streams = Vec::from_iter((0..PROBE_STREAMS).map(|number| {
-            let mut stream = PushStreamEncoder::new(format!(r#"{{service_name="probe",number="{number}"}}"#));
-            stream.push(now(), "are you there", []);
-            stream
-        }));
-        let (client, url, sent) = (client.clone(), format!("{url}/loki/api/v1/push"), Instant::now());
-        probes.spawn(async move {
-            let headers = [("content-type", "application/x-protobuf")];
-            let response = client.request(hyper::Method::POST, &url, &headers, encode(&streams)).await;
-            (sent, response.is_ok_and(|response| response.status.is_success()).then(Instant::now))
-        });
-    }
-    let (probes, ended) = (probes.join_all().await, Instant::now());
-    let resumed = |at: Instant| probes.iter().filter(|(sent, _)| *sent >= at).filter_map(|(_, stored)| *stored).min();
-    probes.iter().map(|(sent, _)| resumed(*sent).unwrap_or(ended) - *sent).max().unwrap()
 }

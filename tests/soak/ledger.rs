@@ -129,6 +129,15 @@ impl Ledger {
         users.filter(|user| !entries.deleted.contains(user)).collect()
     }
 
+    /// Returns the latest user of each writer whose records expire, of those that were all acknowledged.
+    pub fn expiring_users(&self) -> Vec<User> {
+        let entries = self.entries.lock().unwrap();
+        let expiring = entries.acknowledged.iter().filter(|(writer, _)| writer.tenant() == BRIEF);
+        expiring
+            .filter_map(|(&writer, count)| Some(User { writer, index: (count / RECORDS_PER_USER).checked_sub(1)? }))
+            .collect()
+    }
+
     pub fn delete(&self, user: User) {
         self.entries.lock().unwrap().deleted.insert(user);
     }
@@ -138,7 +147,7 @@ impl Ledger {
         self.entries.lock().unwrap().deleted.iter().map(|user| user.name()).chain([SECRET.to_owned()]).collect()
     }
 
-    /// Checks the lines of a read that began at `began` and has just ended. It read one settled user, or else all of a tenant whose
+    /// Checks the lines of a read that began at `began` and has just ended. It read one user whose records were all acknowledged, or else all of a tenant whose
     /// writers have finished.
     pub fn check(&self, what: &str, tenant: &str, user: Option<User>, began: i64, lines: &str) {
         let mut found: BTreeMap<&str, usize> = BTreeMap::new();

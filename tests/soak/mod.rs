@@ -10,6 +10,7 @@
 mod faults;
 mod ledger;
 mod levels;
+mod probes;
 mod readers;
 mod site;
 mod writers;
@@ -54,6 +55,7 @@ async fn every_feature_keeps_its_promises_through_an_upgrade_and_faults() {
     let mut site = Site::start(&binary).await;
     note(format_args!("seed {seed}, in {}", site.world.dir.path().display()));
     let (writers, began) = (Writers::start(&site, &ledger), Instant::now());
+    let readers = Readers::start(&site, &ledger, rng.next_u64());
 
     // The release does not promise to serve beside a sick node.
     for fault in shuffled(vec![Fault::Kill, Fault::Freeze], &mut rng) {
@@ -61,7 +63,7 @@ async fn every_feature_keeps_its_promises_through_an_upgrade_and_faults() {
     }
     site.upgrade(planted.as_deref().unwrap_or(&binary)).await;
 
-    let readers = Readers::start(&site, &ledger, rng.next_u64());
+    readers.begin_deletes();
     // A restart would hide a leak, so one node keeps running.
     let mut levels = Levels::of(1 + rng.below(NODES));
     let mut rounds = 0;
@@ -73,11 +75,10 @@ async fn every_feature_keeps_its_promises_through_an_upgrade_and_faults() {
             let spared = fault.restarts().then_some(levels.node);
             let node = shuffled((1..=NODES).filter(|id| Some(*id) != spared).collect(), &mut rng)[0];
             let lasts = Duration::from_secs(8 + rng.below(if rounds == 0 { 5 } else { 30 }));
-            if let Some(miss) = fault.endure_while_serving(&mut site, node, lasts).await {
-                ledger.violation(miss);
-            }
+            fault.endure_while_serving(&mut site, &ledger, node, lasts).await;
             levels.sample(&mut site).await;
         }
+        site.check_backup(&ledger).await;
         rounds += 1;
     }
 

@@ -10,7 +10,7 @@ use millpond_testbed::local::LocalClusterSpec;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use super::ledger::{BRIEF, RETENTION, TENANTS};
+use super::ledger::{BRIEF, Ledger, RETENTION, TENANTS};
 use super::note;
 use crate::harness::bridge::Bridge;
 use crate::harness::s3::TestBucket;
@@ -146,6 +146,15 @@ impl Site {
     pub async fn wait_for_health(&self) {
         for url in self.world.cluster.urls() {
             self.operator.run(&["node", "check", "caught-up", "--node", &url]).await;
+        }
+    }
+
+    /// Reads the latest backup, which the schedule has made during the faults.
+    pub async fn check_backup(&self, ledger: &Ledger) {
+        let (url, key) = (format!("{}/backups", self.bucket.url()), self.world.path_of("master.key"));
+        match self.operator.attempt(&["backup", "verify", &url, "--key-file", &key]).await {
+            Ok(report) => note(report.trim()),
+            Err(why) => ledger.violation(format!("the scheduled backup is not intact: {why}")),
         }
     }
 
