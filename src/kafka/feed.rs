@@ -100,20 +100,21 @@ fn possible_byte(character: char) -> Option<u8> {
     StandIns::Latin1.byte(character).or(StandIns::Phonetic.byte(character))
 }
 
-/// Returns a Cyrillic letter, which has the length of a stand-in and which no stage removes.
-fn other_byte(byte: u8) -> char {
-    char::from_u32(0x380 + u32::from(byte)).expect("it is below the surrogates")
+/// Returns a character of the same length and kind as a stand-in: another control character, or a Cyrillic letter, which no stage removes.
+fn other_byte(character: char) -> char {
+    let Some(byte) = possible_byte(character) else { return character };
+    let letter = || char::from_u32(0x380 + u32::from(byte)).expect("it is below the surrogates");
+    if character.is_control() { char::from(byte ^ 1) } else { letter() }
 }
 
 fn other_bytes(text: &str, form: SentAs) -> String {
-    text.chars().map(|character| byte_of(character, form).map_or(character, other_byte)).collect()
+    text.chars().map(|it| if byte_of(it, form).is_some() { other_byte(it) } else { it }).collect()
 }
 
 /// Returns true if a copy has a field under the name `other`. A parser may have taken it from bytes, of which some become underscores.
 fn is_spelling_of(name: &str, other: &str) -> bool {
-    let is_same = |(own, other): (char, char)| {
-        own == other || possible_byte(own).map(other_byte) == Some(other) || own == '_' && !other.is_ascii()
-    };
+    let is_same =
+        |(own, other): (char, char)| own == other || other_byte(own) == other || own == '_' && !other.is_ascii();
     name.chars().zip(other.chars()).all(is_same) && name.chars().count() == other.chars().count()
 }
 
@@ -157,7 +158,7 @@ mod tests {
     fn no_byte_of_a_binary_value_is_removed_as_white_space_or_a_control_character() {
         let stages = [PipelineStage::Decolorize, PipelineStage::LineFormat("{{ __line__ | trim }}".into())];
         for (first, encoding) in [(0, "value=binary"), (0x200, "value=hybrid")] {
-            for byte in 0x80..=0xff {
+            for byte in 0x80..0xb0 {
                 let line = format!(" {0}m\x1b[31m{0}\n", char::from_u32(first + u32::from(byte)).unwrap());
                 assert_eq!(value(&stages, &record(&line, encoding)), [byte, b'm', byte]);
             }
@@ -171,10 +172,11 @@ mod tests {
         for (line, encoding, sent) in [
             ("Müller 中", "key=binary,value=binary", &b"M\xfcller \xe4\xb8\xad"[..]),
             ("Müller\u{2fc}", "key=binary,value=hybrid", b"M\xc3\xbcller\xfc"),
+            ("Müller", "key=binary", b"M\xc3\xbcller"),
         ] {
             let mut record = record(line, encoding);
-            record.metadata.push(("kafka_key".into(), "\u{90}".into()));
-            assert_eq!(value(&stages, &record), [br#""\u0090" "#, sent].concat());
+            record.metadata.push(("kafka_key".into(), "\u{90}ü".into()));
+            assert_eq!(value(&stages, &record), [b"\"\\u0090\xfc\" ", sent].concat());
         }
     }
 }

@@ -240,6 +240,18 @@ fn a_kafka_message_is_only_redacted_but_a_match_still_sees_the_earlier_stages() 
 }
 
 #[test]
+fn a_binary_kafka_message_is_redacted_as_utf_8_and_as_latin_1() {
+    // The second name is in Latin-1.
+    let sent =
+        stream(&["José contraseña=hunter2 contrase\u{2f1}a=hunter3 \u{2ff}"], &[("kafka_encoding", "value=hybrid")]);
+    let stages = pipeline("{kind='redact', fields=['contraseña']}");
+    let (output, counts) = stages.redact(&sent, &BOUNDS, limits::LINE_BYTES_MAX, &Pace::unlimited()).unwrap();
+    let Record { line, metadata, .. } = &output[0].records[0];
+    assert_eq!(line.as_str(), "José contraseña=[REDACTED] contrase\u{2f1}a=[REDACTED] \u{2ff}");
+    assert!(counts.redacted == 1 && metadata.contains(&("kafka_encoding".into(), "value=hybrid".into())));
+}
+
+#[test]
 fn a_kafka_header_stays_a_header_when_its_name_is_redacted() {
     let sent = stream(&["v"], &[("header_a@example.com", "1"), ("header_b@example.com", "2"), ("header_z", "3")]);
     let (output, _) = pipeline("{kind='redact', builtin=['email']}")

@@ -1,34 +1,42 @@
 //! Stores bytes that are not UTF-8 as characters.
 
-use millpond_base::id::ClusterVersion;
+/// The apostrophes of Uzbek and Ukrainian, each with the character that takes its place among the stand-ins.
+const SPARED: [(u32, u32); 2] = [(0x2bb, 0x27b), (0x2bc, 0x27c)];
+/// What follows the last letter of a word in Windows-1252: an ellipsis, a quotation mark or a no-break space.
+const WORD_ENDS: &[u8] = b"\x85\x91\x92\x93\x94\xa0\xab\xbb";
 
 /// The 128 characters that stand for the bytes above 127 in a binary value. Each takes two bytes, and the other characters are UTF-8 text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StandIns {
     /// U+0080 to U+00FF, which leaves text in Latin-1 readable.
     Latin1 = 0,
-    /// U+0280 to U+02FF, which text rarely has. They serve a value whose UTF-8 text has characters of Latin-1.
+    /// U+0280 to U+02FF except for two apostrophes, which text rarely has. They serve a value whose UTF-8 text has characters of Latin-1.
     Phonetic = 0x200,
 }
 
 impl StandIns {
-    /// Chooses those that hide the least text. Older nodes know only Latin-1.
-    pub(super) fn for_value(bytes: &[u8], version: ClusterVersion) -> Self {
-        let has_latin1 = || bytes.array_windows().any(|pair| matches!(pair, [0xc2 | 0xc3, 0x80..=0xbf]));
-        if version >= ClusterVersion::RECOVERY && has_latin1() { Self::Phonetic } else { Self::Latin1 }
+    /// Returns the stand-ins that hide the least of a value's text, and that text.
+    pub(super) fn readable(bytes: &[u8], may_be_phonetic: bool) -> (Self, String) {
+        if is_latin1_text(bytes) {
+            return (Self::Latin1, latin1(bytes));
+        }
+        let needs_latin1 = || bytes.array_windows().any(|pair| matches!(pair, [0xc2 | 0xc3, 0x80..=0xbf]));
+        let stand_ins = if may_be_phonetic && needs_latin1() { Self::Phonetic } else { Self::Latin1 };
+        (stand_ins, stand_ins.text(bytes))
     }
 
     /// Returns the byte above 127 that a character stands for.
     pub fn byte(self, character: char) -> Option<u8> {
-        u8::try_from(u32::from(character).checked_sub(self as u32)?).ok().filter(|byte| !byte.is_ascii())
+        let byte = u8::try_from(exchanged(character.into()).checked_sub(self as u32)?).ok();
+        byte.filter(|byte| !byte.is_ascii())
     }
 
     fn character(self, byte: u8) -> char {
-        char::from_u32(self as u32 + u32::from(byte)).expect("it is below the surrogates")
+        char::from_u32(exchanged(self as u32 + u32::from(byte))).expect("it is below the surrogates")
     }
 
     /// Keeps what is UTF-8, unless it could be taken for a stand-in. The result is no longer than in Latin-1.
-    pub(super) fn text(self, bytes: &[u8]) -> String {
+    fn text(self, bytes: &[u8]) -> String {
         let mut text = String::with_capacity(latin1_len(bytes));
         for chunk in bytes.utf8_chunks() {
             for character in chunk.valid().chars() {
@@ -47,6 +55,17 @@ impl StandIns {
     pub(super) fn bytes(self, text: &str) -> Vec<u8> {
         encode_with_bytes(text, |character| self.byte(character))
     }
+}
+
+fn exchanged(code: u32) -> u32 {
+    let mut pairs = SPARED.into_iter().flat_map(|(one, other)| [(one, other), (other, one)]);
+    pairs.find(|(from, _)| *from == code).map_or(code, |(_, to)| to)
+}
+
+/// Returns true if all that looks like UTF-8 is more likely the end of a word in Latin-1, as in `„Weiß“`.
+pub(super) fn is_latin1_text(bytes: &[u8]) -> bool {
+    let is_likely = |byte: u8| byte.is_ascii() || byte >= b'\xdf' || WORD_ENDS.contains(&byte);
+    bytes.utf8_chunks().all(|chunk| chunk.valid().bytes().all(is_likely))
 }
 
 /// Encodes text as UTF-8, except for the characters beyond ASCII for which `byte` returns one.
