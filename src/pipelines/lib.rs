@@ -17,7 +17,7 @@ use millpond_base::limits;
 use millpond_base::record::{Record, StreamRecords};
 use millpond_cluster::{CatalogueValue, QuotaKind};
 use millpond_decode::protocol::TimestampBounds;
-use millpond_decode::protocol::kafka::{change_as_latin1, describes_encoding, keep_header_prefix};
+use millpond_decode::protocol::kafka::{describes_encoding, keep_header_prefix};
 use serde::{Deserialize, Serialize};
 
 pub use self::file::PipelineError;
@@ -149,36 +149,31 @@ impl Pipeline {
         let mut contexts: Vec<_> = self.stages.iter().map(|_| (context(), context())).collect();
         let mut output = OutputStreams { extra_bytes: line_max - limits::LINE_BYTES_MAX, ..OutputStreams::default() };
         let mut counts = PipelineCounts::default();
-        let mut redact = |labels: &Labels, sent: &Record, counts: &mut PipelineCounts| {
-            let mut record = PipelineRecord::new(labels, sent);
-            let encoding: Vec<_> =
-                record.record.metadata.extract_if(.., |(name, _)| describes_encoding(name)).collect();
-            let mut copy = last_match.map(|_| PipelineRecord::new(labels, sent));
-            for (index, (stage, (context, copy_context))) in self.stages.iter().zip(&mut contexts).enumerate() {
-                if stage.is_redaction() && copy.as_mut().is_none_or(|copy| stage.matches(copy, copy_context)) {
-                    stage.apply_unconditionally(&mut record, context);
-                }
-                if let Some(copy) = copy.as_mut().filter(|_| Some(index) < last_match) {
-                    stage.apply(copy, copy_context);
-                }
-            }
-            let sent_names = sent.metadata.iter().map(|(name, _)| name).filter(|name| !describes_encoding(name));
-            sent_names.zip(&mut record.record.metadata).for_each(|(sent, (name, _))| keep_header_prefix(sent, name));
-            record.record.metadata.extend(encoding);
-            record.finish(counts, line_max).1
-        };
         for StreamRecords { labels, records } in streams {
             for sent in records {
-                let mut own = PipelineCounts::default();
-                let mut record = redact(labels, sent, &mut own);
-                change_as_latin1(&mut record, |other| redact(labels, other, &mut own));
+                counts.processed += 1;
+                let mut record = PipelineRecord::new(labels, sent);
+                let encoding: Vec<_> =
+                    record.record.metadata.extract_if(.., |(name, _)| describes_encoding(name)).collect();
+                record.note_encoding(&encoding);
+                let mut copy = last_match.map(|_| PipelineRecord::new(labels, sent));
+                for (index, (stage, (context, copy_context))) in self.stages.iter().zip(&mut contexts).enumerate() {
+                    if stage.is_redaction() && copy.as_mut().is_none_or(|copy| stage.matches(copy, copy_context)) {
+                        stage.apply_unconditionally(&mut record, context);
+                    }
+                    if let Some(copy) = copy.as_mut().filter(|_| Some(index) < last_match) {
+                        stage.apply(copy, copy_context);
+                    }
+                }
                 if pace.is_stopped() {
                     return Err(RunError::Stopped);
                 }
-                counts.processed += 1;
-                counts.redacted += own.redacted.min(1);
-                counts.truncated += own.truncated.min(1);
-                output.push(labels.clone(), record)?;
+                let sent_names = sent.metadata.iter().map(|(name, _)| name).filter(|name| !describes_encoding(name));
+                sent_names
+                    .zip(&mut record.record.metadata)
+                    .for_each(|(sent, (name, _))| keep_header_prefix(sent, name));
+                record.record.metadata.extend(encoding);
+                output.push(labels.clone(), record.finish(&mut counts, line_max).1)?;
             }
         }
         Ok((output.streams, counts))

@@ -4,6 +4,7 @@ use millpond_base::label::{Labels, NUMBER_MARK, SERVICE_LABEL, field_name, label
 use millpond_base::limits::LABEL_VALUE_BYTES_MAX;
 use millpond_base::record::{Record, SharedText};
 use millpond_decode::normalize::{TextPairs, access_fields, finish_again, take_message_key};
+use millpond_decode::protocol::kafka::{SentAs, sent_as};
 
 use crate::PipelineCounts;
 
@@ -28,6 +29,8 @@ pub(crate) struct PipelineRecord {
     pub(crate) derived: Vec<SharedText>,
     pub(crate) parsed: ParseState,
     pub(crate) message: Option<MessageName>,
+    /// How the line and each field of a raw Kafka message were sent. Empty if all were text.
+    pub(crate) sent_as: Vec<SentAs>,
     pub(crate) is_redacted: bool,
     /// Set by a stage after which two fields may have the same name.
     pub(crate) has_new_names: bool,
@@ -132,10 +135,21 @@ impl PipelineRecord {
             copied: Vec::new(),
             failure: None,
             derived: Vec::new(),
+            sent_as: Vec::new(),
             parsed: ParseState::default(),
             message: key.map(|key| MessageName::new(key, false)),
             is_redacted: false,
             has_new_names: false,
+        }
+    }
+
+    /// Takes note of the fields that describe a Kafka message, which were taken out of the record.
+    pub(crate) fn note_encoding(&mut self, encoding: &[(SharedText, SharedText)]) {
+        if !encoding.is_empty() {
+            let fields = self.record.metadata.iter().chain(encoding);
+            let fields = Vec::from_iter(fields.map(|(name, value)| (name.as_str().into(), value.as_str().into())));
+            let (line, fields) = sent_as(self.record.line.as_str(), &fields);
+            self.sent_as = [line].into_iter().chain(fields).collect();
         }
     }
 

@@ -240,15 +240,28 @@ fn a_kafka_message_is_only_redacted_but_a_match_still_sees_the_earlier_stages() 
 }
 
 #[test]
-fn a_binary_kafka_message_is_redacted_as_utf_8_and_as_latin_1() {
-    // The second name is in Latin-1.
-    let sent =
-        stream(&["José contraseña=hunter2 contrase\u{2f1}a=hunter3 \u{2ff}"], &[("kafka_encoding", "value=hybrid")]);
-    let stages = pipeline("{kind='redact', fields=['contraseña']}");
-    let (output, counts) = stages.redact(&sent, &BOUNDS, limits::LINE_BYTES_MAX, &Pace::unlimited()).unwrap();
-    let Record { line, metadata, .. } = &output[0].records[0];
-    assert_eq!(line.as_str(), "José contraseña=[REDACTED] contrase\u{2f1}a=[REDACTED] \u{2ff}");
-    assert!(counts.redacted == 1 && metadata.contains(&("kafka_encoding".into(), "value=hybrid".into())));
+fn a_binary_kafka_value_is_redacted_once_in_whichever_encoding_its_secret_is() {
+    let stages = r"{kind='redact', builtin=['email'], fields=['contraseña'], patterns=['user=(?P<secret>\p{L}+)'], with='<no more>'}";
+    let redacted = |text: &str, encoding: &str| {
+        let encoding = format!("key={encoding},value={encoding}");
+        let sent = stream(&[text], &[("kafka_key", text), ("kafka_encoding", &encoding)]);
+        let output = pipeline(stages).redact(&sent, &BOUNDS, limits::LINE_BYTES_MAX, &Pace::unlimited()).unwrap().0;
+        let Record { line, metadata, .. } = &output[0].records[0];
+        assert!(metadata.contains(&("kafka_key".into(), line.clone())), "{metadata:?}");
+        line.as_str().to_owned()
+    };
+    for (text, encoding, expected) in [
+        ("é contrase\u{2f1}a=hunter2 ok", "hybrid", "é contrase\u{2f1}a=<no more> ok"),
+        ("é contraseña=hunter2 \u{2ff}", "hybrid", "é contraseña=<no more> \u{2ff}"),
+        ("é user=M\u{2fc}ller ok", "hybrid", "é user=<no more> ok"),
+        // UTF-8 before the upgrade is finished.
+        ("contraseÃ±a=hunter2 ÿ", "binary", "contraseÃ±a=<no more> ÿ"),
+        // Windows-1250.
+        ("to micha³@example.pl ok", "binary", "to <no more> ok"),
+        ("发送给ann@example.com ÿ", "binary", "发送给<no more> ÿ"),
+    ] {
+        assert_eq!(redacted(text, encoding), expected);
+    }
 }
 
 #[test]

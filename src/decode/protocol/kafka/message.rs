@@ -29,7 +29,7 @@ use millpond_base::limits::{KAFKA_LINE_BYTES_MAX, LABEL_NAME_BYTES_MAX};
 use millpond_base::record::{Record, SharedText};
 use millpond_base::routing::{FIELD_BYTES, record_cost};
 
-use super::stand_ins::{StandIns, is_latin1_text, latin1, latin1_len};
+use super::stand_ins::{StandIns, latin1, latin1_len};
 use super::{Header, Message};
 use crate::normalize::{DETECTED_LEVEL, HEADER_PREFIX, ORIGINAL_TIMESTAMP, TextPairs, level_of_fields};
 use crate::protocol::{MemoryReservationCallback, ProtocolError};
@@ -224,38 +224,21 @@ fn places() -> impl FnMut(&str) -> Option<String> {
 /// Turns the UTF-8 inside a decoded record's binary values back into text, so that it can be searched, redacted and deleted.
 ///
 /// Until then, each byte is a character of Latin-1. Limits and the parts of a batch go by that size, which is the same in every build.
-pub fn reveal_text(record: &mut Record, version: ClusterVersion) {
-    // Older nodes know only Latin-1.
-    recode(record, |_, bytes| StandIns::readable(bytes, version >= ClusterVersion::RECOVERY));
-}
-
-/// Applies `change` to a record whose binary values are read as Latin-1, if that differs from how they are stored. Nothing says which
-/// reading is right, so a redaction takes both.
-pub fn change_as_latin1(record: &mut Record, change: impl FnOnce(&Record) -> Record) {
-    let (mut has_phonetic, mut differs) = (false, false);
-    recode(record, |stand_ins, bytes| {
-        has_phonetic |= stand_ins == StandIns::Phonetic;
-        differs |= stand_ins == StandIns::Phonetic || !is_latin1_text(bytes);
-        (StandIns::Latin1, latin1(bytes))
-    });
-    if differs {
-        *record = change(record);
-        recode(record, |_, bytes| StandIns::readable(bytes, has_phonetic));
-    }
-}
-
-/// Passes the stand-ins and the bytes of each binary value to `store`, which returns its new stand-ins and text.
-fn recode(Record { line, metadata, .. }: &mut Record, mut store: impl FnMut(StandIns, &[u8]) -> (StandIns, String)) {
+pub fn reveal_text(Record { line, metadata, .. }: &mut Record, version: ClusterVersion) {
     let Some(at) = metadata.iter().position(|(name, _)| name.as_bytes() == ENCODING_FIELD.as_bytes()) else { return };
     let mut exceptions = Vec::from_iter(metadata[at].1.as_str().split(',').map(str::to_owned));
     let mut place = places();
     let fields = metadata.iter_mut().filter_map(|(name, value)| Some((place(name.as_str())?, value)));
     for (place, text) in fields.chain([("value".to_owned(), line)]) {
-        let [binary, hybrid] = [BINARY, HYBRID].map(|exception| format!("{place}={exception}"));
-        let Some(exception) = exceptions.iter_mut().find(|it| **it == binary || **it == hybrid) else { continue };
-        let old = if *exception == binary { StandIns::Latin1 } else { StandIns::Phonetic };
-        let (new, recoded) = store(old, &old.bytes(text.as_str()));
-        (*exception, *text) = (if new == StandIns::Latin1 { binary } else { hybrid }, recoded.into());
+        let binary = format!("{place}={BINARY}");
+        let Some(exception) = exceptions.iter_mut().find(|exception| **exception == binary) else { continue };
+        // Older nodes know only Latin-1.
+        let (stand_ins, readable) =
+            StandIns::readable(&StandIns::Latin1.bytes(text.as_str()), version >= ClusterVersion::RECOVERY);
+        *text = readable.into();
+        if stand_ins == StandIns::Phonetic {
+            *exception = format!("{place}={HYBRID}");
+        }
     }
     metadata[at].1 = exceptions.join(",").into();
 }

@@ -19,7 +19,7 @@ pub use self::batch::{BatchError, BatchHeader, BatchWriter, Header, Message, Pro
 pub use self::compression::Compression;
 use self::message::RecordBuilder;
 pub use self::message::{
-    SentAs, StoredMessage, change_as_latin1, describes_encoding, keep_header_prefix, reveal_text, sent_as, stable_cost,
+    SentAs, StoredMessage, describes_encoding, keep_header_prefix, reveal_text, sent_as, stable_cost,
 };
 pub use self::payload::{Payload, StoredRecord};
 use self::stand_ins::latin1_len;

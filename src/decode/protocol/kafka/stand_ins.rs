@@ -63,9 +63,18 @@ fn exchanged(code: u32) -> u32 {
 }
 
 /// Returns true if all that looks like UTF-8 is more likely the end of a word in Latin-1, as in `„Weiß“`.
-pub(super) fn is_latin1_text(bytes: &[u8]) -> bool {
-    let is_likely = |byte: u8| byte.is_ascii() || byte >= b'\xdf' || WORD_ENDS.contains(&byte);
-    bytes.utf8_chunks().all(|chunk| chunk.valid().bytes().all(is_likely))
+fn is_latin1_text(bytes: &[u8]) -> bool {
+    let is_letter = |byte: &u8| byte.is_ascii_alphabetic() || *byte >= 0xc0;
+    let mut end = 0;
+    bytes.utf8_chunks().all(|chunk| {
+        let start = end;
+        end += chunk.valid().len() + chunk.invalid().len();
+        (start..start + chunk.valid().len()).all(|at| match bytes[at] {
+            ..0x80 => true,
+            0xdf.. => bytes[..at].last().is_some_and(is_letter),
+            byte => WORD_ENDS.contains(&byte),
+        })
+    })
 }
 
 /// Encodes text as UTF-8, except for the characters beyond ASCII for which `byte` returns one.

@@ -199,9 +199,6 @@ proptest! {
         let cost = record_cost(&record);
         reveal_text(&mut record, version);
         assert!(record_cost(&record) <= cost);
-        let revealed = record.clone();
-        change_as_latin1(&mut record, Record::clone);
-        assert_eq!(record, revealed);
         let fields = fields(&record);
         StoredMessage::new(record.timestamp, record.line.as_str(), &fields).with_message(|restored| assert_eq!(*restored, sent));
     }
@@ -213,6 +210,7 @@ fn text_inside_a_binary_value_is_stored_as_text_as_far_as_all_nodes_can_restore_
     for (value, version, line, encoding) in [
         (&b"M\xfcller"[..], new, "Müller", "value=binary"),
         (b"\xab\xa0Andr\xe9\xa0\xbb Wei\xdf\x93", new, "«\u{a0}André\u{a0}» Weiß\u{93}", "value=binary"),
+        (b"\x03\xe9\xa0\xbb\xff", new, "\x03頻ÿ", "value=binary"),
         (b"\xc3\xa9\xca\xbc\xbc", new, "éʼ\u{27c}", "value=hybrid"),
         (b"\xe5\xaf\x86=1 \xe4", old, "密=1 ä", "value=binary"),
         (b"M\xc3\xbcller \xe4", new, "Müller \u{2e4}", "value=hybrid"),

@@ -2,6 +2,7 @@
 //!
 //! All detectors search the original text and their findings are merged, so one replacement cannot hide another secret from its detector.
 
+mod binary;
 mod card;
 mod copies;
 mod email;
@@ -24,6 +25,7 @@ use millpond_base::limits::{
     REDACTION_TEXT_BYTES_MAX,
 };
 use millpond_base::record::SharedText;
+use millpond_decode::protocol::kafka::SentAs;
 use serde::Deserialize;
 
 use self::escapes::{find_in_strings, find_in_translation, has_json_character, json_character};
@@ -104,7 +106,9 @@ impl Stage for RedactStage {
             return Verdict::Keep;
         }
         let (line, mut spans, pace) = (&record.record.line, Vec::new(), context.pace);
+        let sent_as = |at: usize| record.sent_as.get(at).copied().unwrap_or(SentAs::Text);
         self.find_patterns(line.as_bytes(), &mut spans, pace);
+        self.find_in_bytes(line.as_bytes(), sent_as(0), &mut spans, pace);
         // A pattern may recognize a secret by the text around it, which a field that was extracted from the line lacks.
         let of_line: BTreeSet<&[u8]> =
             spans.iter().map(|span| &line.as_bytes()[span.clone()]).filter(|secret| !is_keyword(secret)).collect();
@@ -116,7 +120,7 @@ impl Stage for RedactStage {
         spans.extend((self.tokens && is_key_material(line.as_bytes())).then_some(0..line.len()));
         let redacted_line = (!spans.is_empty()).then(|| self.replace(line.as_str(), spans));
         let has_patterns = self.follows_secrets();
-        for (name, value) in &mut record.record.metadata {
+        for ((name, value), at) in record.record.metadata.iter_mut().zip(1..) {
             let is_plain_name = lacks_builtins(name.as_bytes());
             if is_plain_name && !has_patterns && lacks_builtins(value.as_bytes()) {
                 continue;
@@ -135,7 +139,7 @@ impl Stage for RedactStage {
                 && is_stated(redacted_line.as_deref().unwrap_or(line.as_str()), name.as_str(), value.as_str());
             let known = if is_public { &NOTHING_KNOWN } else { &known };
             let as_paired = paired.contains(name).then(|| self.with.as_str().to_owned());
-            let as_secret = || self.redact_value(name.as_bytes(), value.as_bytes(), known, pace);
+            let as_secret = || self.redact_value(name.as_bytes(), (value.as_bytes(), sent_as(at)), known, pace);
             if let Some(redacted) = as_paired.or_else(as_secret).or_else(as_copy) {
                 (*value, record.is_redacted) = (redacted.into(), true);
             }
@@ -371,7 +375,13 @@ impl RedactStage {
         spans.into_iter().flat_map(|span| self.credentials(&text[..span.start], &text[span]))
     }
 
-    fn redact_value(&self, name: &[u8], value: &[u8], known: &BTreeSet<&[u8]>, pace: &Pace<'_>) -> Option<String> {
+    fn redact_value(
+        &self,
+        name: &[u8],
+        (value, sent_as): (&[u8], SentAs),
+        known: &BTreeSet<&[u8]>,
+        pace: &Pace<'_>,
+    ) -> Option<String> {
         if self.is_exempt(name) {
             return None;
         }
@@ -385,6 +395,7 @@ impl RedactStage {
         }
         let mut spans = Vec::new();
         self.find_patterns(value, &mut spans, pace);
+        self.find_in_bytes(value, sent_as, &mut spans, pace);
         self.keys.iter().for_each(|keys| keys.find_by_name(name, value, &mut spans));
         if !(self.cards
             && value.len() >= *card::DIGITS.start()
@@ -413,9 +424,9 @@ impl RedactStage {
             value if sent.get(name) == value => &long,
             _ => known,
         };
-        let redacted = labels
-            .iter()
-            .map(|(name, value)| self.redact_value(name.as_bytes(), value.as_bytes(), known_in(name, value), pace));
+        let redacted = labels.iter().map(|(name, value)| {
+            self.redact_value(name.as_bytes(), (value.as_bytes(), SentAs::Text), known_in(name, value), pace)
+        });
         with_values(labels, redacted.collect())
     }
 

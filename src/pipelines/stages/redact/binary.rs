@@ -1,0 +1,55 @@
+//! Searches a Kafka value that is not UTF-8. Nothing says how its text is encoded, so the detectors get several readings of it.
+
+use std::ops::Range;
+
+use millpond_decode::protocol::kafka::{SentAs, StandIns};
+
+use super::escapes::find_in_translation;
+use super::{RedactStage, email};
+use crate::Pace;
+
+/// The size of a character that stands for a byte.
+const STAND_IN_BYTES: usize = 2;
+
+impl RedactStage {
+    /// Adds the spans that the stored text alone does not show.
+    pub(super) fn find_in_bytes(&self, text: &[u8], sent_as: SentAs, spans: &mut Vec<Range<usize>>, pace: &Pace<'_>) {
+        let SentAs::Binary(stand_ins) = sent_as else { return };
+        for reading in [as_latin1, as_utf8] {
+            let find = |text: &[u8], spans: &mut _| {
+                self.find_patterns(text, spans, pace);
+                self.find_builtins(text, spans);
+            };
+            find_in_translation(text, spans, |rest| reading(stand_ins, rest), find);
+        }
+        if self.emails {
+            // In some encoding, any byte is a letter. The other readings know better where an address in UTF-8 begins.
+            let as_letter = |rest: &[u8]| as_latin1(stand_ins, rest).map(|(_, length)| ('ä', length));
+            let mut found = Vec::new();
+            find_in_translation(text, &mut found, as_letter, email::find);
+            found.retain(|span| span.clone().any(|at| first_byte(stand_ins, &text[at..]).is_some()));
+            spans.append(&mut found);
+        }
+    }
+}
+
+/// Returns the byte whose stand-in starts the text.
+fn first_byte(stand_ins: StandIns, text: &[u8]) -> Option<u8> {
+    let start = text.get(..STAND_IN_BYTES).filter(|start| !start[0].is_ascii())?;
+    stand_ins.byte(str::from_utf8(start).ok()?.chars().next()?)
+}
+
+/// Reads each byte above 127 as a character.
+fn as_latin1(stand_ins: StandIns, text: &[u8]) -> Option<(char, usize)> {
+    let (byte, length) = first_byte(stand_ins, text).map_or((text[0], 1), |byte| (byte, STAND_IN_BYTES));
+    (!byte.is_ascii()).then_some((byte.into(), length))
+}
+
+/// Reads the UTF-8 that is stored as stand-ins.
+fn as_utf8(stand_ins: StandIns, text: &[u8]) -> Option<(char, usize)> {
+    let mut bytes = [0; char::MAX_LEN_UTF8];
+    let sent = text.chunks(STAND_IN_BYTES).map_while(|stand_in| first_byte(stand_ins, stand_in));
+    bytes.iter_mut().zip(sent).for_each(|(place, byte)| *place = byte);
+    let character = bytes.utf8_chunks().next()?.valid().chars().next().filter(|character| !character.is_ascii())?;
+    Some((character, character.len_utf8() * STAND_IN_BYTES))
+}
