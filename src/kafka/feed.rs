@@ -157,11 +157,10 @@ mod tests {
     #[test]
     fn no_byte_of_a_binary_value_is_removed_as_white_space_or_a_control_character() {
         let stages = [PipelineStage::Decolorize, PipelineStage::LineFormat("{{ __line__ | trim }}".into())];
-        for (first, encoding) in [(0, "value=binary"), (0x200, "value=hybrid")] {
-            for byte in 0x80..0xb0 {
-                let line = format!(" {0}m\x1b[31m{0}\n", char::from_u32(first + u32::from(byte)).unwrap());
-                assert_eq!(value(&stages, &record(&line, encoding)), [byte, b'm', byte]);
-            }
+        let latin1 = (0x80..=0xff).map(|byte| (byte, "value=binary"));
+        for (byte, encoding) in latin1.chain([0x85, 0x9b].map(|byte| (byte, "value=hybrid"))) {
+            let line = format!(" {0}m\x1b[31m{0}\n", char::from(byte));
+            assert_eq!(value(&stages, &record(&line, encoding)), [byte, b'm', byte]);
         }
         assert_eq!(value(&stages, &record("\u{a0}\u{9b}31mé\u{85}", "key=null")), "é".as_bytes());
     }
@@ -171,7 +170,7 @@ mod tests {
         let stages = [PipelineStage::LineFormat("{{ printf `%q` .kafka_key }} {{ __line__ }}".into())];
         for (line, encoding, sent) in [
             ("Müller 中", "key=binary,value=binary", &b"M\xfcller \xe4\xb8\xad"[..]),
-            ("Müller\u{2fc}", "key=binary,value=hybrid", b"M\xc3\xbcller\xfc"),
+            ("Müller\u{2b7}", "key=binary,value=hybrid", b"M\xc3\xbcller\xfc"),
             ("Müller", "key=binary", b"M\xc3\xbcller"),
         ] {
             let mut record = record(line, encoding);

@@ -251,13 +251,16 @@ fn a_binary_kafka_value_is_redacted_once_in_whichever_encoding_its_secret_is() {
         line.as_str().to_owned()
     };
     for (text, encoding, expected) in [
-        ("é contrase\u{2f1}a=hunter2 ok", "hybrid", "é contrase\u{2f1}a=<no more> ok"),
-        ("é contraseña=hunter2 \u{2ff}", "hybrid", "é contraseña=<no more> \u{2ff}"),
-        ("é user=M\u{2fc}ller ok", "hybrid", "é user=<no more> ok"),
+        ("é contrase\u{2ac}a=hunter2 ok", "hybrid", "é contrase\u{2ac}a=<no more> ok"),
+        ("é contraseña=hunter2 \u{2ba}", "hybrid", "é contraseña=<no more> \u{2ba}"),
+        ("é user=M\u{2b7}ller ok", "hybrid", "é user=<no more> ok"),
         // UTF-8 before the upgrade is finished.
         ("contraseÃ±a=hunter2 ÿ", "binary", "contraseÃ±a=<no more> ÿ"),
         // Windows-1250.
         ("to micha³@example.pl ok", "binary", "to <no more> ok"),
+        // MessagePack.
+        ("\u{82}¢to¯ann@example.com¢ok£yes", "binary", "\u{82}¢to¯<no more>¢ok£yes"),
+        ("通知ann@example.com处理é¢", "binary", "通知<no more>处理é¢"),
         ("发送给ann@example.com ÿ", "binary", "发送给<no more> ÿ"),
     ] {
         assert_eq!(redacted(text, encoding), expected);

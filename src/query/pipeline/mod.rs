@@ -123,7 +123,8 @@ impl<'a> ProcessedRecord<'a> {
 
     /// Returns true if characters of Latin-1 may stand for bytes. Those are neither white space nor control characters.
     fn has_bytes(&self) -> bool {
-        self.stored.iter().any(|(name, value)| *name == KAFKA_ENCODING_FIELD && value.contains("=binary"))
+        let is_binary = |list: &str| list.contains("=binary") || list.contains("=hybrid");
+        self.stored.iter().any(|(name, value)| *name == KAFKA_ENCODING_FIELD && is_binary(value))
     }
 
     fn parse(&mut self, parser: &'a impl LineParser, named: &[String]) {

@@ -1,7 +1,9 @@
 //! Stores bytes that are not UTF-8 as characters.
 
-/// The apostrophes of Uzbek and Ukrainian, each with the character that takes its place among the stand-ins.
-const SPARED: [(u32, u32); 2] = [(0x2bb, 0x27b), (0x2bc, 0x27c)];
+/// The phonetic stand-ins for the bytes from 0xA0 to 0xBF.
+const SIGNS: &str = "˒˓˔˕˖˗˘˙˚˛˜˝˞˟˭˯˰˱˲˳˴˵˶˷˸˹˺˻˼˽˾˿";
+/// Plus a byte from 0xC0 on, this gives a letter from U+027B to U+02BA.
+const LETTERS_OFFSET: u32 = 0x27b - 0xc0;
 /// What follows the last letter of a word in Windows-1252: an ellipsis, a quotation mark or a no-break space.
 const WORD_ENDS: &[u8] = b"\x85\x91\x92\x93\x94\xa0\xab\xbb";
 
@@ -9,9 +11,10 @@ const WORD_ENDS: &[u8] = b"\x85\x91\x92\x93\x94\xa0\xab\xbb";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StandIns {
     /// U+0080 to U+00FF, which leaves text in Latin-1 readable.
-    Latin1 = 0,
-    /// U+0280 to U+02FF except for two apostrophes, which text rarely has. They serve a value whose UTF-8 text has characters of Latin-1.
-    Phonetic = 0x200,
+    Latin1,
+    /// Control characters, phonetic signs and phonetic letters, which text rarely has. They serve a value whose UTF-8 text has characters
+    /// of Latin-1. The same bytes separate words as there, so that a search finds the same ASCII text.
+    Phonetic,
 }
 
 impl StandIns {
@@ -27,12 +30,21 @@ impl StandIns {
 
     /// Returns the byte above 127 that a character stands for.
     pub fn byte(self, character: char) -> Option<u8> {
-        let byte = u8::try_from(exchanged(character.into()).checked_sub(self as u32)?).ok();
-        byte.filter(|byte| !byte.is_ascii())
+        match (self, character) {
+            (Self::Latin1, '\u{80}'..='\u{ff}') | (Self::Phonetic, '\u{80}'..='\u{9f}') => u8::try_from(character).ok(),
+            (Self::Phonetic, '\u{27b}'..='\u{2ba}') => u8::try_from(u32::from(character) - LETTERS_OFFSET).ok(),
+            (Self::Phonetic, '\u{2d2}'..='\u{2ff}') => u8::try_from(0xa0 + SIGNS.find(character)? / 2).ok(),
+            _ => None,
+        }
     }
 
     fn character(self, byte: u8) -> char {
-        char::from_u32(exchanged(self as u32 + u32::from(byte))).expect("it is below the surrogates")
+        let character = match (self, byte) {
+            (Self::Latin1, _) | (Self::Phonetic, ..0xa0) => Some(byte.into()),
+            (Self::Phonetic, 0xa0..0xc0) => SIGNS[2 * usize::from(byte - 0xa0)..].chars().next(),
+            (Self::Phonetic, 0xc0..) => char::from_u32(LETTERS_OFFSET + u32::from(byte)),
+        };
+        character.expect("each byte has a stand-in")
     }
 
     /// Keeps what is UTF-8, unless it could be taken for a stand-in. The result is no longer than in Latin-1.
@@ -55,11 +67,6 @@ impl StandIns {
     pub(super) fn bytes(self, text: &str) -> Vec<u8> {
         encode_with_bytes(text, |character| self.byte(character))
     }
-}
-
-fn exchanged(code: u32) -> u32 {
-    let mut pairs = SPARED.into_iter().flat_map(|(one, other)| [(one, other), (other, one)]);
-    pairs.find(|(from, _)| *from == code).map_or(code, |(_, to)| to)
 }
 
 /// Returns true if all that looks like UTF-8 is more likely the end of a word in Latin-1, as in `„Weiß“`.
@@ -97,4 +104,20 @@ pub(super) fn latin1(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(latin1_len(bytes));
     text.extend(bytes.iter().map(|byte| char::from(*byte)));
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use millpond_base::words::script;
+
+    use super::*;
+
+    #[test]
+    fn a_byte_that_separates_words_in_latin_1_does_so_as_a_phonetic_stand_in() {
+        for byte in 0x80..=0xff {
+            let (latin1, phonetic) = (char::from(byte), StandIns::Phonetic.character(byte));
+            assert_eq!((StandIns::Phonetic.byte(phonetic), phonetic.len_utf8()), (Some(byte), 2));
+            assert!(script(latin1).is_some() || script(phonetic).is_none() && !phonetic.is_alphanumeric(), "{byte:x}");
+        }
+    }
 }

@@ -177,8 +177,10 @@ fn an_invalid_header_is_refused_with_its_cause() {
 }
 
 fn any_bytes() -> impl Strategy<Value = Vec<u8>> {
-    let part =
-        prop_oneof!["[a_.2éʼɼʃ頻中]{0,3}".prop_map(String::into_bytes), prop::collection::vec(any::<u8>(), 0..4)];
+    let part = prop_oneof![
+        "[a_.2éʼɼ˜«\u{85}頻中]{0,3}".prop_map(String::into_bytes),
+        prop::collection::vec(any::<u8>(), 0..4)
+    ];
     prop::collection::vec(part, 1..3).prop_map(|parts| parts.concat())
 }
 
@@ -211,9 +213,9 @@ fn text_inside_a_binary_value_is_stored_as_text_as_far_as_all_nodes_can_restore_
         (&b"M\xfcller"[..], new, "Müller", "value=binary"),
         (b"\xab\xa0Andr\xe9\xa0\xbb Wei\xdf\x93", new, "«\u{a0}André\u{a0}» Weiß\u{93}", "value=binary"),
         (b"\x03\xe9\xa0\xbb\xff", new, "\x03頻ÿ", "value=binary"),
-        (b"\xc3\xa9\xca\xbc\xbc", new, "éʼ\u{27c}", "value=hybrid"),
+        (b"\xc3\xa9\xca\xbc\xbc", new, "éʼ\u{2fc}", "value=hybrid"),
         (b"\xe5\xaf\x86=1 \xe4", old, "密=1 ä", "value=binary"),
-        (b"M\xc3\xbcller \xe4", new, "Müller \u{2e4}", "value=hybrid"),
+        (b"M\xc3\xbcller \xe4", new, "Müller \u{29f}", "value=hybrid"),
         (b"M\xc3\xbcller \xe4", old, "MÃ¼ller ä", "value=binary"),
     ] {
         let mut record = record(Message { value: Some(value), ..text("") });

@@ -22,7 +22,7 @@ impl RedactStage {
             };
             find_in_translation(text, spans, |rest| reading(stand_ins, rest), find);
         }
-        if self.emails {
+        if self.emails && is_legacy_text(stand_ins, text) {
             // In some encoding, any byte is a letter. The other readings know better where an address in UTF-8 begins.
             let as_letter = |rest: &[u8]| as_latin1(stand_ins, rest).map(|(_, length)| ('ä', length));
             let mut found = Vec::new();
@@ -31,6 +31,15 @@ impl RedactStage {
             spans.append(&mut found);
         }
     }
+}
+
+/// Returns false for a binary format, which has control bytes or starts with a marker, and for UTF-8 whose last character is cut.
+fn is_legacy_text(stand_ins: StandIns, text: &[u8]) -> bool {
+    let is_control = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace() && *byte != b'\x1b';
+    let uncut = text.len().saturating_sub((char::MAX_LEN_UTF8 - 1) * STAND_IN_BYTES);
+    !text.iter().any(is_control)
+        && first_byte(stand_ins, text).is_none_or(|byte| byte >= 0xa0)
+        && (0..uncut).any(|at| first_byte(stand_ins, &text[at..]).is_some())
 }
 
 /// Returns the byte whose stand-in starts the text.
