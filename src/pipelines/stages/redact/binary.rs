@@ -5,7 +5,7 @@ use std::ops::Range;
 use millpond_decode::protocol::kafka::{SentAs, StandIns};
 
 use super::escapes::find_in_translation;
-use super::{RedactStage, email};
+use super::{RedactStage, card, email};
 use crate::Pace;
 
 /// The size of a character that stands for a byte.
@@ -15,13 +15,27 @@ impl RedactStage {
     /// Adds the spans that the stored text alone does not show.
     pub(super) fn find_in_bytes(&self, text: &[u8], sent_as: SentAs, spans: &mut Vec<Range<usize>>, pace: &Pace<'_>) {
         let SentAs::Binary(stand_ins) = sent_as else { return };
-        for reading in [as_latin1, as_utf8] {
-            let find = |text: &[u8], spans: &mut _| {
+        find_in_translation(
+            text,
+            spans,
+            |rest| as_utf8(stand_ins, rest),
+            |text, spans| {
                 self.find_patterns(text, spans, pace);
                 self.find_builtins(text, spans);
-            };
-            find_in_translation(text, spans, |rest| reading(stand_ins, rest), find);
-        }
+            },
+        );
+        // An address would take in the first byte of the UTF-8 that follows it.
+        find_in_translation(
+            text,
+            spans,
+            |rest| as_latin1(stand_ins, rest),
+            |text, spans| {
+                self.find_patterns(text, spans, pace);
+                if self.cards {
+                    card::find(text, spans);
+                }
+            },
+        );
         if self.emails && is_legacy_text(stand_ins, text) {
             // In some encoding, any byte is a letter. The other readings know better where an address in UTF-8 begins.
             let as_letter = |rest: &[u8]| as_latin1(stand_ins, rest).map(|(_, length)| ('ä', length));
@@ -33,12 +47,12 @@ impl RedactStage {
     }
 }
 
-/// Returns false for a binary format, which has control bytes or starts with a marker, and for UTF-8 whose last character is cut.
+/// Returns false for a binary format, which has control bytes or a marker and no space, and for UTF-8 whose last character is cut.
 fn is_legacy_text(stand_ins: StandIns, text: &[u8]) -> bool {
     let is_control = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace() && *byte != b'\x1b';
     let uncut = text.len().saturating_sub((char::MAX_LEN_UTF8 - 1) * STAND_IN_BYTES);
     !text.iter().any(is_control)
-        && first_byte(stand_ins, text).is_none_or(|byte| byte >= 0xa0)
+        && (first_byte(stand_ins, text).is_none_or(|byte| byte >= 0xa0) || text.contains(&b' '))
         && (0..uncut).any(|at| first_byte(stand_ins, &text[at..]).is_some())
 }
 
