@@ -19,6 +19,7 @@
 //! ```
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -93,7 +94,8 @@ pub struct TenantLimitsRestorePlan {
 
 impl From<&TokensAndTenantLimits> for BackupAccess {
     fn from(access: &TokensAndTenantLimits) -> Self {
-        let entry = |(hash, token): (&TokenHash, &Token)| BackupToken { sha256: *hash, token: token.clone() };
+        let entry =
+            |(hash, token): (&TokenHash, &Arc<Token>)| BackupToken { sha256: *hash, token: Token::clone(token) };
         let mut tokens: Vec<BackupToken> = access.tokens.iter().map(entry).collect();
         tokens.sort_by(|one, other| one.token.name.cmp(&other.token.name));
         Self { tenants: access.tenants().clone(), tokens, ..Self::default() }

@@ -45,7 +45,7 @@ impl ClusterState {
     pub(super) fn create_token(&mut self, hash: TokenHash, token: Token) -> CommandResult {
         self.require_access_support()?;
         let tokens = &self.access.tokens;
-        if tokens.get(&hash) == Some(&token) {
+        if tokens.get(&hash).map(Arc::as_ref) == Some(&token) {
             return Ok(ClusterCommandOutcome::Nothing);
         }
         if !is_valid_token(&token) {
@@ -58,7 +58,7 @@ impl ClusterState {
             return Err(ClusterCommandError::TokenExists { name: token.name });
         }
         self.has_room_for(&token)?;
-        Arc::make_mut(&mut self.access).tokens.insert(hash, token);
+        Arc::make_mut(&mut self.access).tokens.insert(hash, Arc::new(token));
         Ok(ClusterCommandOutcome::AccessChanged)
     }
 

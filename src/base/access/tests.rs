@@ -55,8 +55,7 @@ fn a_query_covers_the_named_tenants_or_all_permitted_ones() {
 #[test]
 fn a_token_is_valid_until_it_expires() {
     let token = Token { name: "ci".to_owned(), grant: reader_of(&["a"]).grant, created: 1, expires: Some(10) };
-    let access =
-        TokensAndTenantLimits { tokens: [(TokenHash([7; 32]), token)].into(), ..TokensAndTenantLimits::default() };
+    let access = TokensAndTenantLimits::from_iter([(TokenHash([7; 32]), token)]);
     assert_eq!(access.authenticate(&TokenHash([7; 32]), 9), Ok(Principal { expires: Some(10), ..reader_of(&["a"]) }));
     assert!(matches!(access.authenticate(&TokenHash([7; 32]), 10), Err(AccessError::Expired { .. })));
     assert_eq!(access.authenticate(&TokenHash([8; 32]), 9), Err(AccessError::UnknownToken));

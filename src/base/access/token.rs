@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -54,13 +55,14 @@ pub struct Token {
 /// The tokens and tenant limits of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokensAndTenantLimits {
-    pub tokens: BTreeMap<TokenHash, Token>,
+    /// Shared, because each change copies the table while waiting work keeps the earlier states.
+    pub tokens: BTreeMap<TokenHash, Arc<Token>>,
     pub tenants: BTreeMap<String, TenantLimits>,
 }
 
 impl FromIterator<(TokenHash, Token)> for TokensAndTenantLimits {
     fn from_iter<T: IntoIterator<Item = (TokenHash, Token)>>(tokens: T) -> Self {
-        Self { tokens: tokens.into_iter().collect(), ..Self::default() }
+        Self { tokens: tokens.into_iter().map(|(hash, token)| (hash, Arc::new(token))).collect(), ..Self::default() }
     }
 }
 
@@ -72,7 +74,7 @@ impl TokensAndTenantLimits {
 
     /// Returns the tokens in arbitrary order.
     pub fn tokens(&self) -> impl Iterator<Item = &Token> {
-        self.tokens.values()
+        self.tokens.values().map(Arc::as_ref)
     }
 
     /// Returns the tenants that have limits.
@@ -85,7 +87,8 @@ impl TokensAndTenantLimits {
     /// # Errors
     /// Returns `UnknownToken` or `Expired`.
     pub fn authenticate(&self, hash: &TokenHash, now: i64) -> Result<Principal, AccessError> {
-        let Token { name, grant, expires, .. } = self.tokens.get(hash).ok_or(AccessError::UnknownToken)?;
+        let Token { name, grant, expires, .. } =
+            self.tokens.get(hash).map(Arc::as_ref).ok_or(AccessError::UnknownToken)?;
         if expires.is_some_and(|expires| expires <= now) {
             return Err(AccessError::Expired { name: name.clone() });
         }
