@@ -63,6 +63,11 @@ pub fn lists_kafka_exceptions(name: &str, value: &str) -> bool {
     name == KAFKA_ENCODING_FIELD && value.contains('=')
 }
 
+/// Like [`lists_kafka_exceptions`], but only for those in which characters stand for bytes.
+pub(crate) fn lists_binary_values(name: &str, value: &str) -> bool {
+    name == KAFKA_ENCODING_FIELD && (value.contains("=binary") || value.contains("=hybrid"))
+}
+
 /// The stream of a matching record, with its labels after the pipeline has run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartialStream {

@@ -44,6 +44,7 @@ use super::capture::PatternExpr;
 use super::error::{ParseErrorKind, QueryError};
 use super::filters::{LineFilters, invalid_argument};
 use super::lexer::TextPosition;
+use super::partial::lists_binary_values;
 use super::search::pairs::{may_be_misread, shown_value};
 use super::template::label_names;
 use extract::KeyParser;
@@ -53,7 +54,7 @@ use json::JsonParser;
 use labels::CompiledLabelFilter;
 use logfmt::LogfmtParser;
 use millpond_base::deletion::Dialect;
-use millpond_base::label::{KAFKA_ENCODING_FIELD, Labels, Spelling};
+use millpond_base::label::{Labels, Spelling};
 use millpond_base::limits::QUERY_REGEXES_MAX;
 use regexp::RegexpParser;
 use search::CompiledSearch;
@@ -123,8 +124,7 @@ impl<'a> ProcessedRecord<'a> {
 
     /// Returns true if characters of Latin-1 may stand for bytes. Those are neither white space nor control characters.
     fn has_bytes(&self) -> bool {
-        let is_binary = |list: &str| list.contains("=binary") || list.contains("=hybrid");
-        self.stored.iter().any(|(name, value)| *name == KAFKA_ENCODING_FIELD && is_binary(value))
+        self.stored.iter().any(|(name, value)| lists_binary_values(name, value))
     }
 
     fn parse(&mut self, parser: &'a impl LineParser, named: &[String]) {

@@ -225,7 +225,10 @@ fn places() -> impl FnMut(&str) -> Option<String> {
 ///
 /// Until then, each byte is a character of Latin-1. Limits and the parts of a batch go by that size, which is the same in every build.
 pub fn reveal_text(Record { line, metadata, .. }: &mut Record, version: ClusterVersion) {
-    let Some(at) = metadata.iter().position(|(name, _)| name.as_bytes() == ENCODING_FIELD.as_bytes()) else { return };
+    let lists_binary = |(name, list): &(SharedText, SharedText)| {
+        name.as_bytes() == ENCODING_FIELD.as_bytes() && list.as_str().contains(BINARY)
+    };
+    let Some(at) = metadata.iter().position(lists_binary) else { return };
     let mut exceptions = Vec::from_iter(metadata[at].1.as_str().split(',').map(str::to_owned));
     let mut place = places();
     let fields = metadata.iter_mut().filter_map(|(name, value)| Some((place(name.as_str())?, value)));
