@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::file::PipelineError;
 pub use self::pace::Pace;
-use self::record::PipelineRecord;
+use self::record::{MessageValues, PipelineRecord};
 use self::stages::{ConditionalStage, StageContext, StreamQueries, Verdict};
 
 /// A tenant's pipeline in the catalogue, where its name is the tenant.
@@ -155,7 +155,7 @@ impl Pipeline {
                 let mut record = PipelineRecord::new(labels, sent);
                 let encoding: Vec<_> =
                     record.record.metadata.extract_if(.., |(name, _)| describes_encoding(name)).collect();
-                record.note_encoding(&encoding);
+                record.sent_as = MessageValues::of(&record.record, &encoding);
                 let mut copy = last_match.map(|_| PipelineRecord::new(labels, sent));
                 for (index, (stage, (context, copy_context))) in self.stages.iter().zip(&mut contexts).enumerate() {
                     if stage.is_redaction() && copy.as_mut().is_none_or(|copy| stage.matches(copy, copy_context)) {

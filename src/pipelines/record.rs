@@ -29,11 +29,32 @@ pub(crate) struct PipelineRecord {
     pub(crate) derived: Vec<SharedText>,
     pub(crate) parsed: ParseState,
     pub(crate) message: Option<MessageName>,
-    /// How the line and each field of a raw Kafka message were sent. Empty if all were text.
-    pub(crate) sent_as: Vec<SentAs>,
+    pub(crate) sent_as: MessageValues,
     pub(crate) is_redacted: bool,
     /// Set by a stage after which two fields may have the same name.
     pub(crate) has_new_names: bool,
+}
+
+/// How the line and each field of a raw Kafka message were sent. `None` for another record, and empty if all were text.
+#[derive(Debug, Default)]
+pub(crate) struct MessageValues(Option<Vec<SentAs>>);
+
+impl MessageValues {
+    /// `encoding` has the fields that describe the message, which were taken out of its record.
+    pub(crate) fn of(record: &Record, encoding: &[(SharedText, SharedText)]) -> Self {
+        if encoding.is_empty() {
+            return Self(Some(Vec::new()));
+        }
+        let fields = record.metadata.iter().chain(encoding);
+        let fields = Vec::from_iter(fields.map(|(name, value)| (name.as_str().into(), value.as_str().into())));
+        let (line, fields) = sent_as(record.line.as_str(), &fields);
+        Self(Some([line].into_iter().chain(fields).collect()))
+    }
+
+    /// The line is at 0, and the fields follow.
+    pub(crate) fn get(&self, at: usize) -> Option<SentAs> {
+        self.0.as_ref().map(|values| values.get(at).copied().unwrap_or(SentAs::Text))
+    }
 }
 
 /// The name of the member that became the line of a split record.
@@ -135,21 +156,11 @@ impl PipelineRecord {
             copied: Vec::new(),
             failure: None,
             derived: Vec::new(),
-            sent_as: Vec::new(),
+            sent_as: MessageValues::default(),
             parsed: ParseState::default(),
             message: key.map(|key| MessageName::new(key, false)),
             is_redacted: false,
             has_new_names: false,
-        }
-    }
-
-    /// Takes note of the fields that describe a Kafka message, which were taken out of the record.
-    pub(crate) fn note_encoding(&mut self, encoding: &[(SharedText, SharedText)]) {
-        if !encoding.is_empty() {
-            let fields = self.record.metadata.iter().chain(encoding);
-            let fields = Vec::from_iter(fields.map(|(name, value)| (name.as_str().into(), value.as_str().into())));
-            let (line, fields) = sent_as(self.record.line.as_str(), &fields);
-            self.sent_as = [line].into_iter().chain(fields).collect();
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests of pipeline files and of each kind of stage.
 #![cfg(test)]
 
+mod binary;
 mod redaction;
 mod split;
 
@@ -258,6 +259,9 @@ fn a_binary_kafka_value_is_redacted_once_in_whichever_encoding_its_secret_is() {
         ("contraseÃ±a=hunter2 ÿ", "binary", "contraseÃ±a=<no more> ÿ"),
         // Windows-1250.
         ("to micha³@example.pl ok", "binary", "to <no more> ok"),
+        ("mail to micha³@example.pl\0", "binary", "mail to <no more>\0"),
+        // Shift-JIS.
+        ("to \u{8e}R\u{96}{@example.jp ok", "binary", "to <no more> ok"),
         // MessagePack.
         ("\u{82}¢to¯ann@example.com¢ok£yes", "binary", "\u{82}¢to¯<no more>¢ok£yes"),
         ("通知ann@example.com处理é¢", "binary", "通知<no more>处理é¢"),

@@ -8,11 +8,10 @@ use std::ops::Range;
 
 use millpond_base::limits::REDACTION_SEARCHED_SECRETS_MAX;
 use millpond_base::record::SharedText;
-use millpond_decode::protocol::kafka::SentAs;
 
 use super::{
-    NOTHING_KNOWN, RedactStage, SEARCHED_SECRET_BYTES_MIN, is_keyword, is_stated, is_unique, is_word, occurrences,
-    repetitions, with_values,
+    Content, NOTHING_KNOWN, RedactStage, SEARCHED_SECRET_BYTES_MIN, is_keyword, is_stated, is_unique, is_word,
+    occurrences, repetitions, with_values,
 };
 use crate::Pace;
 use crate::record::PipelineRecord;
@@ -42,7 +41,7 @@ impl RedactStage {
         // Only this stage also looks for the old values. Keeping both would double the list in every stage.
         let mut replaced = Vec::new();
         for (name, value) in copied.iter_mut() {
-            if let Some(new) = self.redact_value(b"", (value.as_bytes(), SentAs::Text), &NOTHING_KNOWN, pace) {
+            if let Some(new) = self.redact_value(b"", (value.as_bytes(), &Content::default()), &NOTHING_KNOWN, pace) {
                 replaced.push((name.clone(), std::mem::replace(value, new.into())));
             }
         }

@@ -7,6 +7,7 @@ mod card;
 mod copies;
 mod email;
 mod escapes;
+mod framing;
 mod keys;
 mod pairs;
 mod patterns;
@@ -25,9 +26,9 @@ use millpond_base::limits::{
     REDACTION_TEXT_BYTES_MAX,
 };
 use millpond_base::record::SharedText;
-use millpond_decode::protocol::kafka::SentAs;
 use serde::Deserialize;
 
+use self::binary::Content;
 use self::escapes::{find_in_strings, find_in_translation, has_json_character, json_character};
 use self::keys::SecretKeys;
 use self::patterns::{SecretPattern, is_key_material};
@@ -69,7 +70,9 @@ pub(super) struct RedactStage {
     cards: bool,
     emails: bool,
     tokens: bool,
+    /// The user's patterns, and then those of tokens.
     patterns: Vec<SecretPattern>,
+    own_patterns: usize,
     keys: Option<SecretKeys>,
     /// The fields and labels that are left as they are.
     exempt: Vec<String>,
@@ -94,11 +97,12 @@ impl Stage for RedactStage {
         }
         let [cards, emails, tokens] =
             [Builtin::Card, Builtin::Email, Builtin::Token].map(|kind| builtin.contains(&kind));
+        let own_patterns = patterns.len();
         let of_tokens = tokens.then(SecretPattern::tokens).into_iter().flatten();
         let patterns =
             patterns.iter().map(|pattern| SecretPattern::new(pattern)).chain(of_tokens).collect::<Result<_, _>>()?;
         let keys = (!fields.is_empty()).then(|| SecretKeys::new(&fields)).transpose()?;
-        Ok(Self { cards, emails, tokens, patterns, keys, exempt, with: with.into() })
+        Ok(Self { cards, emails, tokens, patterns, own_patterns, keys, exempt, with: with.into() })
     }
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
@@ -106,13 +110,13 @@ impl Stage for RedactStage {
             return Verdict::Keep;
         }
         let (line, mut spans, pace) = (&record.record.line, Vec::new(), context.pace);
-        let sent_as = |at: usize| record.sent_as.get(at).copied().unwrap_or(SentAs::Text);
-        self.find_patterns(line.as_bytes(), &mut spans, pace);
-        self.find_in_bytes(line.as_bytes(), sent_as(0), &mut spans, pace);
+        let content = |at: usize, text: &SharedText| Content::of(text.as_bytes(), record.sent_as.get(at));
+        let line_content = content(0, line);
+        self.find_patterns_in(line.as_bytes(), &line_content, &mut spans, pace);
         // A pattern may recognize a secret by the text around it, which a field that was extracted from the line lacks.
         let of_line: BTreeSet<&[u8]> =
             spans.iter().map(|span| &line.as_bytes()[span.clone()]).filter(|secret| !is_keyword(secret)).collect();
-        self.find_builtins(line.as_bytes(), &mut spans);
+        self.find_builtins_in(line.as_bytes(), &line_content, &mut spans);
         let paired = self.paired_fields(record);
         let of_fields = self.find_named_values(record, &paired, &of_line, &mut spans);
         // A field such as `secret_namespace` may repeat a label, so its value is searched only in other fields.
@@ -139,7 +143,7 @@ impl Stage for RedactStage {
                 && is_stated(redacted_line.as_deref().unwrap_or(line.as_str()), name.as_str(), value.as_str());
             let known = if is_public { &NOTHING_KNOWN } else { &known };
             let as_paired = paired.contains(name).then(|| self.with.as_str().to_owned());
-            let as_secret = || self.redact_value(name.as_bytes(), (value.as_bytes(), sent_as(at)), known, pace);
+            let as_secret = || self.redact_value(name.as_bytes(), (value.as_bytes(), &content(at, value)), known, pace);
             if let Some(redacted) = as_paired.or_else(as_secret).or_else(as_copy) {
                 (*value, record.is_redacted) = (redacted.into(), true);
             }
@@ -269,12 +273,11 @@ impl RedactStage {
     }
 
     /// JSON's escapes are read as their characters, so that a document gives the same result as its members.
-    fn find_patterns(&self, text: &[u8], spans: &mut Vec<Range<usize>>, pace: &Pace<'_>) {
-        let find =
-            |text: &[u8], spans: &mut _| self.patterns.iter().for_each(|pattern| pattern.find(text, spans, pace));
+    fn find_patterns(&self, patterns: &[SecretPattern], text: &[u8], spans: &mut Vec<Range<usize>>, pace: &Pace<'_>) {
+        let find = |text: &[u8], spans: &mut _| patterns.iter().for_each(|pattern| pattern.find(text, spans, pace));
         // A user's pattern may also spell an escape.
         find(text, spans);
-        if !self.patterns.is_empty() && has_json_character(text) {
+        if !patterns.is_empty() && has_json_character(text) {
             find_in_translation(text, spans, json_character, find);
         }
         self.keys.iter().for_each(|keys| keys.find(text, spans));
@@ -378,7 +381,7 @@ impl RedactStage {
     fn redact_value(
         &self,
         name: &[u8],
-        (value, sent_as): (&[u8], SentAs),
+        (value, content): (&[u8], &Content),
         known: &BTreeSet<&[u8]>,
         pace: &Pace<'_>,
     ) -> Option<String> {
@@ -394,15 +397,14 @@ impl RedactStage {
             return Some(self.with.as_str().to_owned());
         }
         let mut spans = Vec::new();
-        self.find_patterns(value, &mut spans, pace);
-        self.find_in_bytes(value, sent_as, &mut spans, pace);
+        self.find_patterns_in(value, content, &mut spans, pace);
         self.keys.iter().for_each(|keys| keys.find_by_name(name, value, &mut spans));
         if !(self.cards
             && value.len() >= *card::DIGITS.start()
             && value.iter().all(u8::is_ascii_digit)
             && card::names_an_id(name))
         {
-            self.find_builtins(value, &mut spans);
+            self.find_builtins_in(value, content, &mut spans);
         }
         let searched = known.iter().take(REDACTION_SEARCHED_SECRETS_MAX);
         for secret in searched.filter(|secret| (SEARCHED_SECRET_BYTES_MIN..value.len()).contains(&secret.len())) {
@@ -425,7 +427,7 @@ impl RedactStage {
             _ => known,
         };
         let redacted = labels.iter().map(|(name, value)| {
-            self.redact_value(name.as_bytes(), (value.as_bytes(), SentAs::Text), known_in(name, value), pace)
+            self.redact_value(name.as_bytes(), (value.as_bytes(), &Content::default()), known_in(name, value), pace)
         });
         with_values(labels, redacted.collect())
     }
