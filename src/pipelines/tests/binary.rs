@@ -6,7 +6,8 @@ use millpond_decode::protocol::kafka::{self, BatchHeader, BatchWriter, Message, 
 
 use super::*;
 
-const STAGES: &str = r"{kind='redact', builtin=['card', 'email', 'token'], patterns=['\b\d{3}-\d{2}-\d{4}\b']}";
+const STAGES: &str =
+    r"{kind='redact', builtin=['card', 'email', 'token'], patterns=['\b\d{3}-\d{2}-\d{4}\b', '\b\d{9}\b']}";
 const SECRETS: [&str; 5] = [
     "4111111111111111",
     "078-05-1120",
@@ -56,6 +57,17 @@ fn protobuf(values: &[Value]) -> Vec<u8> {
         }
     }
     bytes
+}
+
+/// The second type of its schema.
+fn registered_protobuf(values: &[Value]) -> Vec<u8> {
+    [vec![0, 0, 0, 0, 7, 2, 2], protobuf(values)].concat()
+}
+
+fn delimited_protobuf(values: &[Value]) -> Vec<u8> {
+    let (mut bytes, message) = (Vec::new(), protobuf(values));
+    varint(&mut bytes, message.len() as u64);
+    [bytes, message].concat()
 }
 
 /// With the header of a schema registry.
@@ -123,8 +135,11 @@ type Encoder = fn(&[Value]) -> Vec<u8>;
 #[test]
 fn a_secret_in_a_string_of_a_binary_format_is_found_beside_any_field() {
     let (pipeline, mut rng) = (pipeline(STAGES), SeededRng::new(1));
-    for encode in [protobuf as Encoder, avro, message_pack, cbor] {
-        for secret in SECRETS.iter().cycle().take(2_000) {
+    // In Avro, only a string that is a secret as a whole can be told from its neighbours.
+    let (all, whole) = (&SECRETS[..], &SECRETS[..4]);
+    let formats = [protobuf as Encoder, registered_protobuf, delimited_protobuf, message_pack, cbor];
+    for (encode, secrets) in formats.map(|encode| (encode, all)).into_iter().chain([(avro as Encoder, whole)]) {
+        for secret in secrets.iter().cycle().take(1_000) {
             let mut values = values(&mut rng);
             values.insert(rng.below(values.len() as u64 + 1) as usize, Value::Text(secret));
             let (sent, end) = (encode(&values), &secret[secret.len() - 9..]);
@@ -133,11 +148,29 @@ fn a_secret_in_a_string_of_a_binary_format_is_found_beside_any_field() {
     }
 }
 
+#[test]
+fn avro_that_can_be_read_as_another_format_keeps_no_secret_of_a_sentence() {
+    let (pipeline, mut rng) = (pipeline("{kind='redact', builtin=['card', 'email']}"), SeededRng::new(1));
+    for (sentence, end) in
+        [("paid by 4111111111111111 now", "1111 now"), ("to jo@gmx.de now", "de now")].iter().cycle().take(20_000)
+    {
+        let mut values = values(&mut rng);
+        values.truncate(rng.below(4) as usize);
+        values.insert(rng.below(values.len() as u64 + 1) as usize, Value::Text(sentence));
+        let sent = avro(&values);
+        for sent in [&sent[..], &sent[5..]] {
+            assert!(redacted(&pipeline, sent).is_some_and(|line| !line.contains(end)), "{}", sent.escape_ascii());
+        }
+    }
+}
+
 /// Avro does not say where its strings are, so its numbers may join them into a secret.
 #[test]
 fn a_message_without_a_secret_stays_as_it_is_except_rarely_in_avro() {
     let (pipeline, mut rng) = (pipeline(STAGES), SeededRng::new(1));
-    for (encode, changes_max) in [(protobuf as Encoder, 0), (message_pack, 0), (cbor, 0), (avro, 4)] {
+    for (encode, changes_max) in
+        [(protobuf as Encoder, 0), (registered_protobuf, 0), (message_pack, 0), (cbor, 0), (avro, 4)]
+    {
         let changed = Vec::from_iter((0..2_000).filter_map(|_| redacted(&pipeline, &encode(&values(&mut rng)))));
         assert!(changed.len() <= changes_max, "{changed:?}");
     }
@@ -155,17 +188,27 @@ fn floating_point_numbers_are_no_addresses() {
 }
 
 #[test]
-fn the_string_after_a_secret_key_is_redacted_but_not_the_key_after_a_flag() {
-    let pipeline = pipeline("{kind='redact', fields=['password']}");
+fn the_strings_under_a_secret_key_of_a_map_are_redacted_as_in_json() {
+    let pipeline = pipeline("{kind='redact', fields=['password'], with='#'}");
     for (sent, expected) in [
-        (&b"\x82\xa8password\xa3abc\xa2id\x07"[..], Some("\u{82}¨password£[REDACTED]¢id\x07")),
-        (b"\xa1hpasswordcabc", Some("¡hpasswordc[REDACTED]")),
-        (b"\x12\x0f\n\x08password\x12\x03abc", Some("\x12\x0f\n\x08password\x12\x03[REDACTED]")),
-        (b"\x02\x10password\x06abc\0", Some("\x02\x10password\x06[REDACTED]\0")),
+        (&b"\x82\xa9password1\xc4\x03abc\xa2id\x07"[..], Some("\u{82}©password1Ä\x03#¢id\x07")),
+        (b"\x82\xa4name\xa8password\xa5value\xa3abc", Some("\u{82}¤name¨password¥value£#")),
+        (b"\xbfhpassword\x82cabcbdeaaab\xff", Some("¿hpassword\u{82}c#b#aaabÿ")),
+        (b"\x12\x0f\n\x08password\x12\x03abc", Some("\x12\x0f\n\x08password\x12\x03#")),
+        (b"\x12\x11\n\x08password\x12\x05\n\x03abc", Some("\x12\x11\n\x08password\x12\x05\n\x03#")),
         (b"\x82\xachas_password\x01\xa2id\x07", None),
+        (b"\x82\xa5grant\xa8password\xa6client\xa3web", None),
+        (b"\n\x08password\x12\x05alice", None),
+        (b"\x10password\nalice", None),
     ] {
-        assert_eq!(redacted(&pipeline, sent).as_deref(), expected);
+        assert_eq!(redacted(&pipeline, sent).as_deref(), expected, "{}", sent.escape_ascii());
     }
+}
+
+#[test]
+fn a_short_address_is_found_in_a_format_that_is_not_known() {
+    let line = redacted(&pipeline(STAGES), b"\x02to\0\n\0\0\0li@qq.com\0\xff\0").unwrap();
+    assert_eq!(line, "\x02to\0\n\0\0\0[REDACTED]\0ÿ\0");
 }
 
 proptest! {

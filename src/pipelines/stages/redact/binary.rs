@@ -5,7 +5,8 @@ use std::ops::Range;
 use millpond_decode::protocol::kafka::{SentAs, StandIns};
 
 use super::escapes::find_in_translation;
-use super::framing::{self, Strings, has_framing, is_in_text};
+use super::framing::{Layout, has_framing, is_text};
+use super::keys::SecretKeys;
 use super::{RedactStage, card, email};
 use crate::Pace;
 use crate::stages::Stage as _;
@@ -21,8 +22,10 @@ const STRING_BYTES_MIN: usize = 6;
 #[derive(Default)]
 pub(super) struct Content {
     stand_ins: Option<StandIns>,
-    /// The UTF-8 strings, if the value is in a binary format. It may be valid UTF-8 as a whole too.
-    strings: Option<Strings>,
+    /// Set if the value is in a binary format. It may be valid UTF-8 as a whole too.
+    layout: Option<Layout>,
+    /// Where each byte of the message and its end are in the text.
+    starts: Vec<usize>,
 }
 
 impl Content {
@@ -34,22 +37,26 @@ impl Content {
             _ => return Self::default(),
         };
         let (bytes, starts) = sent_bytes(stand_ins, text);
-        let is_text = |string: &&Range<usize>| {
-            let string = &bytes[string.start..string.end];
-            string.iter().all(|byte| is_in_text(*byte)) && str::from_utf8(string).is_ok()
-        };
-        // Before the upgrade is finished, some UTF-8 is stored as stand-ins.
-        let is_as_sent = |string: &Range<usize>| starts[string.end] - starts[string.start] == string.len();
-        let strings = framing::strings(&bytes).map(|Strings { ranges, are_all }| {
-            let texts = ranges.iter().filter(|string| !string.is_empty()).filter(is_text);
+        let layout = Layout::of(&bytes).map(|mut layout| {
             let is_searched =
-                |string: &Range<usize>| string.len() < STRING_BYTES_MIN || is_text(&string) && is_as_sent(string);
-            Strings {
-                ranges: texts.map(|string| starts[string.start]..starts[string.end]).collect(),
-                are_all: are_all && ranges.iter().all(is_searched),
-            }
+                |string: &Range<usize>| string.len() >= STRING_BYTES_MIN && is_text(&bytes[string.clone()]);
+            layout.strings.retain(is_searched);
+            layout.strings.sort_by_key(|string| string.start);
+            layout.guesses.retain(is_searched);
+            layout
         });
-        Self { stand_ins, strings }
+        Self { stand_ins, layout, starts }
+    }
+
+    /// Returns true if a span starts before a string and has all of it. A secret in that string is found there.
+    fn joins_strings(&self, span: &Range<usize>) -> bool {
+        let strings = self.layout.as_ref().map_or(&[][..], |layout| &layout.strings);
+        let next = strings.get(strings.partition_point(|string| self.starts[string.start] <= span.start));
+        next.is_some_and(|string| self.starts[string.end] <= span.end)
+    }
+
+    fn in_text(&self, bytes: &Range<usize>) -> Range<usize> {
+        self.starts[bytes.start]..self.starts[bytes.end]
     }
 
     /// Searches each string apart from its neighbours. `^` and `$` still mean the ends of the value.
@@ -59,50 +66,58 @@ impl Content {
         spans: &mut Vec<Range<usize>>,
         find: impl Fn(&[u8], &mut Vec<Range<usize>>),
     ) {
+        let Some(Layout { strings, guesses, .. }) = &self.layout else { return };
         let (mut line, mut found) = (Vec::new(), Vec::new());
-        for string in self.strings().iter().filter(|string| string.len() >= STRING_BYTES_MIN) {
+        for (at, string) in strings.iter().chain(guesses).map(|string| self.in_text(string)).enumerate() {
             line.clear();
             line.extend([b"\n", &text[string.clone()], b"\n"].into_iter().flatten());
             find(&line, &mut found);
             let place = |at: usize| (string.start + at).saturating_sub(1).clamp(string.start, string.end);
-            spans
-                .extend(found.drain(..).map(|span| place(span.start)..place(span.end)).filter(|span| !span.is_empty()));
+            // Only a secret of exactly the guessed length shows that the guess was right.
+            let counts = |span: &Range<usize>| if at < strings.len() { !span.is_empty() } else { *span == string };
+            spans.extend(found.drain(..).map(|span| place(span.start)..place(span.end)).filter(counts));
         }
     }
 
-    fn strings(&self) -> &[Range<usize>] {
-        self.strings.as_ref().map_or(&[], |strings| &strings.ranges)
-    }
-
-    /// Returns the strings that directly follow one that `is_key` accepts, as in a map.
-    fn values_of(&self, text: &[u8], is_key: impl Fn(&[u8]) -> bool) -> Vec<Range<usize>> {
-        let value = |(at, key): (usize, &Range<usize>)| {
-            // A word in a sentence is no key, and neither is a sentence.
-            let name = &text[key.clone()];
-            (!name.contains(&b' ') && text.get(key.start.wrapping_sub(1)) != Some(&b' ') && is_key(name))
-                .then_some(())?;
-            let next = self.strings()[at..].iter().find(|next| next.start > key.end)?;
-            let (between, _) = sent_bytes(self.stand_ins, &text[key.end..next.start]);
-            framing::is_head(&between, next.len()).then(|| next.clone())
-        };
-        self.strings().iter().enumerate().filter_map(value).collect()
+    /// Finds the strings under the secret keys of maps.
+    fn find_in_maps(&self, keys: &SecretKeys, spans: &mut Vec<Range<usize>>) {
+        let Some(Layout { json, places, .. }) = &self.layout else { return };
+        let mut found = Vec::new();
+        keys.find(json, &mut found);
+        for span in found {
+            let first = places.partition_point(|(at, string)| at + string.len() <= span.start);
+            for (at, string) in places[first..].iter().take_while(|(at, _)| *at < span.end) {
+                let place = |in_json: usize| string.start + in_json.saturating_sub(*at).min(string.len());
+                spans.extend(Some(self.in_text(&(place(span.start)..place(span.end)))).filter(|it| !it.is_empty()));
+            }
+        }
     }
 
     fn count_bytes(&self, text: &[u8], span: Range<usize>) -> usize {
         self.stand_ins.map_or(0, |stand_ins| span.filter(|at| first_byte(stand_ins, &text[*at..]).is_some()).count())
     }
 
-    /// Returns false if numbers may have made a span by chance: it has little text in and around it, or its top-level domain is not text.
-    fn is_certain(&self, text: &[u8], span: &Range<usize>) -> bool {
+    /// Returns true if numbers may have made a span by chance. That takes an unusual spelling, and little text or a binary top-level domain.
+    fn is_doubtful(&self, text: &[u8], span: &Range<usize>) -> bool {
         let is_plain = |byte: &&u8| (b' '..=b'~').contains(*byte);
         let before = text[..span.start].iter().rev().take(CERTAIN_TEXT_BYTES_MIN).take_while(is_plain).count();
         let after = text[span.end..].iter().take(CERTAIN_TEXT_BYTES_MIN).take_while(is_plain).count();
         let own = span.len().saturating_sub(self.count_bytes(text, span.clone()) * STAND_IN_BYTES);
         let top = span.clone().rfind(|at| text[*at] == b'.').unwrap_or(span.start)..span.end;
-        self.strings.is_none()
-            || self.stand_ins.is_none()
-            || before + own + after >= CERTAIN_TEXT_BYTES_MIN && self.count_bytes(text, top) == 0
+        self.layout.is_some()
+            && self.stand_ins.is_some()
+            && !has_usual_domain(&text[span.clone()])
+            && (before + own + after < CERTAIN_TEXT_BYTES_MIN || self.count_bytes(text, top) > 0)
     }
+}
+
+/// Returns true if `@` is followed by a label of at least two characters, a dot and two more letters, all in ASCII and in one case.
+fn has_usual_domain(address: &[u8]) -> bool {
+    let domain = address.rsplit(|byte| *byte == b'@').next().unwrap_or_default();
+    [u8::is_ascii_lowercase, u8::is_ascii_uppercase].iter().any(|is_letter| {
+        let label = domain.iter().take_while(|it| is_letter(it) || it.is_ascii_digit() || **it == b'-').count();
+        label >= 2 && matches!(&domain[label..], [b'.', first, second, ..] if is_letter(first) && is_letter(second))
+    })
 }
 
 /// Returns the bytes of a value, and where each of them and their end are in its text.
@@ -128,19 +143,23 @@ impl RedactStage {
         pace: &Pace<'_>,
     ) {
         let (patterns, tokens) =
-            self.patterns.split_at(if content.strings.is_some() { self.own_patterns } else { self.patterns.len() });
+            self.patterns.split_at(if content.layout.is_some() { self.own_patterns } else { self.patterns.len() });
         let find = |text: &[u8], spans: &mut _| self.find_patterns(patterns, text, spans, pace);
         find(text, spans);
         if !tokens.is_empty() {
             let mut found = Vec::new();
             self.find_patterns(tokens, text, &mut found, pace);
-            spans.extend(found.into_iter().filter(|span| content.count_bytes(text, span.clone()) == 0));
+            spans.extend(
+                found
+                    .into_iter()
+                    .filter(|span| content.count_bytes(text, span.clone()) == 0 && !content.joins_strings(span)),
+            );
         }
         if let Some(stand_ins) = content.stand_ins.filter(|_| self.follows_secrets()) {
             find_in_translation(text, spans, |rest| as_utf8(stand_ins, rest), find);
             find_in_translation(text, spans, |rest| as_latin1(stand_ins, rest), find);
         }
-        spans.extend(self.keys.iter().flat_map(|keys| content.values_of(text, |name| keys.ends(name))));
+        self.keys.iter().for_each(|keys| content.find_in_maps(keys, spans));
         content
             .find_in_strings(text, spans, |text, spans| self.patterns.iter().for_each(|it| it.find(text, spans, pace)));
     }
@@ -149,9 +168,6 @@ impl RedactStage {
     pub(super) fn find_builtins_in(&self, text: &[u8], content: &Content, spans: &mut Vec<Range<usize>>) {
         let find = |text: &[u8], spans: &mut _| self.find_builtins(text, spans);
         content.find_in_strings(text, spans, find);
-        if content.strings.as_ref().is_some_and(|strings| strings.are_all) {
-            return;
-        }
         let mut found = Vec::new();
         find(text, &mut found);
         if let Some(stand_ins) = content.stand_ins.filter(|_| self.cards || self.emails) {
@@ -165,11 +181,11 @@ impl RedactStage {
                 let is_word =
                     |span: &Range<usize>| text[..span.start].ends_with(b" ") || text[span.end..].starts_with(b" ");
                 found.extend(
-                    legacy_addresses(stand_ins, text).into_iter().filter(|it| content.strings.is_none() || is_word(it)),
+                    legacy_addresses(stand_ins, text).into_iter().filter(|it| content.layout.is_none() || is_word(it)),
                 );
             }
         }
-        spans.extend(found.into_iter().filter(|span| content.is_certain(text, span)));
+        spans.extend(found.into_iter().filter(|span| !content.is_doubtful(text, span) && !content.joins_strings(span)));
     }
 }
 

@@ -5,13 +5,18 @@
 use std::ops::Range;
 
 const NESTING_MAX: usize = 16;
-/// A schema registry's header: a zero, and the schema's number.
 const REGISTRY_BYTES: usize = 5;
+/// A longer path is more likely a string of Avro, which is encoded alike.
+const TYPE_PATH_MAX: u64 = 4;
 const VARINT_BYTES_MAX: usize = 10;
 
 /// Returns false for the control characters that logs do not have.
-pub(super) fn is_in_text(byte: u8) -> bool {
+fn is_in_text(byte: u8) -> bool {
     !byte.is_ascii_control() || byte.is_ascii_whitespace() || byte == b'\x1b'
+}
+
+pub(super) fn is_text(bytes: &[u8]) -> bool {
+    bytes.iter().all(|byte| is_in_text(*byte)) && str::from_utf8(bytes).is_ok()
 }
 
 /// Returns true if the bytes have a control character, or start like Protobuf's first field.
@@ -19,54 +24,84 @@ pub(super) fn has_framing(bytes: &[u8]) -> bool {
     bytes.starts_with(b"\n") || !bytes.iter().all(|byte| is_in_text(*byte))
 }
 
-/// The parts of a message that may be strings.
-pub(super) struct Strings {
-    pub(super) ranges: Vec<Range<usize>>,
-    /// Set if the format is certain, so that no text is elsewhere. Other messages can be read as Protobuf by chance.
-    pub(super) are_all: bool,
+/// What can be told of a message. Other formats and text sometimes have a layout by chance, so it never replaces a search of the whole.
+#[derive(Default)]
+pub(super) struct Layout {
+    pub(super) strings: Vec<Range<usize>>,
+    /// Avro does not say which values are strings, so every number is taken for a length. Most of these are wrong.
+    pub(super) guesses: Vec<Range<usize>>,
+    /// The maps as JSON, in which keys are searched as in any line.
+    pub(super) json: Vec<u8>,
+    /// Where strings of the message start in `json`, in ascending order.
+    pub(super) places: Vec<(usize, Range<usize>)>,
 }
 
-/// Returns `None` if the message seems to be text.
-pub(super) fn strings(bytes: &[u8]) -> Option<Strings> {
-    if let Some(ranges) = items(bytes, message_pack_item).or_else(|| items(bytes, cbor_item)) {
-        return Some(Strings { ranges, are_all: true });
+impl Layout {
+    /// Returns `None` if the message seems to be text.
+    pub(super) fn of(bytes: &[u8]) -> Option<Self> {
+        if let Some(layout) = items(bytes, message_pack_item).or_else(|| items(bytes, cbor_item)) {
+            return Some(layout);
+        }
+        let headers = [after_registry_header(bytes), after_length(bytes), Some(0)];
+        let protobuf =
+            headers.into_iter().flatten().filter(|at| has_framing(&bytes[*at..])).find_map(|at| fields(bytes, at));
+        let mut layout = Self::default();
+        protobuf.iter().for_each(|fields| layout.add_fields(bytes, fields, NESTING_MAX));
+        let has_control = !bytes.iter().all(|byte| is_in_text(*byte));
+        // Avro can be read as Protobuf by chance.
+        if has_control && !layout.strings.iter().any(|string| is_text(&bytes[string.clone()])) {
+            layout.guesses = avro_strings(bytes);
+        }
+        (has_control || protobuf.is_some()).then_some(layout)
     }
-    has_framing(bytes).then_some(())?;
-    // In a registry's header for Protobuf, the path of a message type follows. That of the first type is a zero.
-    let has_header = bytes[0] == 0 && bytes.get(REGISTRY_BYTES) == Some(&0);
-    let protobuf = fields(bytes, if has_header { REGISTRY_BYTES + 1 } else { 0 }, NESTING_MAX);
-    let may_be_avro = || (has_header || protobuf.is_none()) && !bytes.iter().all(|byte| is_in_text(*byte));
-    let avro = may_be_avro().then(|| avro_strings(bytes));
-    let ranges = [protobuf, avro].into_iter().flatten().reduce(|one, other| [one, other].concat())?;
-    Some(Strings { ranges, are_all: false })
-}
 
-/// Avro does not say which values are strings, so this takes every number for a length, unless that would cut a string of digits.
-/// Lengths from 2 KiB on are left out, because text has too many of them.
-fn avro_strings(bytes: &[u8]) -> Vec<Range<usize>> {
-    let lengths = (0..bytes.len())
-        .filter_map(|at| varint(bytes, at).filter(|(_, end)| *end == at + 1 || *end == at + 2 && bytes[at + 1] < b' '));
-    let lengths = lengths.filter(|(number, _)| number.is_multiple_of(2));
-    let mut strings = Vec::from_iter(lengths.filter_map(|(number, start)| payload(bytes, start, number / 2)));
-    let mut is_inner = vec![false; bytes.len() + 1];
-    for string in strings.iter().filter(|string| !string.is_empty() && !bytes[string.start - 1].is_ascii_digit()) {
-        if bytes[string.clone()].iter().all(u8::is_ascii_digit) {
-            is_inner[string.start + 1..string.end].fill(true);
+    /// A field is a message if it can be read as one and is not plain text. One with the fields 1 and 2 is an entry of a map.
+    fn add_fields(&mut self, bytes: &[u8], outer: &[(u64, Range<usize>)], levels: usize) {
+        for (_, field) in outer {
+            let is_plain = is_text(&bytes[field.clone()]) && !has_framing(&bytes[field.clone()]);
+            let Some(inner) = (levels > 0 && !is_plain).then(|| fields(&bytes[..field.end], field.start)).flatten()
+            else {
+                self.strings.push(field.clone());
+                continue;
+            };
+            let known = self.strings.len();
+            self.add_fields(bytes, &inner, levels - 1);
+            // Text that starts with a line break may be read as a message by chance.
+            self.strings.extend(is_text(&bytes[field.clone()]).then(|| field.clone()));
+            if let ([(1, key), (2, _)], [first, value, ..]) = (&inner[..], &self.strings[known..])
+                && key == first
+            {
+                for (mark, string) in [(b'{', key.clone()), (b':', value.clone())] {
+                    self.json.push(mark);
+                    self.quote(bytes, string);
+                }
+                self.json.extend(b"} ");
+            }
         }
     }
-    strings.retain(|string| !is_inner[string.start] && !is_inner[string.end]);
-    strings
+
+    fn quote(&mut self, bytes: &[u8], string: Range<usize>) {
+        let plain = |byte: &u8| if byte.is_ascii_control() || b"\"\\".contains(byte) { b'_' } else { *byte };
+        self.json.push(b'"');
+        self.places.push((self.json.len(), string.clone()));
+        self.json.extend(bytes[string].iter().map(plain).chain([b'"']));
+    }
 }
 
-/// Returns true if the bytes between two strings are only the head of the second, which has `length` bytes.
-pub(super) fn is_head(between: &[u8], length: usize) -> bool {
-    match between {
-        [_] => true,
-        // The value of an entry of a map in Protobuf, which may be wrapped in a message.
-        [0x12, rest @ ..] => rest.len() <= 5,
-        [_, _] | [_, _, _] => length >= 24,
-        _ => false,
-    }
+/// A schema registry's header has a zero, the schema's number, and for Protobuf the path of the message's type.
+fn after_registry_header(bytes: &[u8]) -> Option<usize> {
+    let (steps, at) = varint(bytes, REGISTRY_BYTES).filter(|(steps, _)| bytes[0] == 0 && steps / 2 <= TYPE_PATH_MAX)?;
+    (0..steps / 2).try_fold(at, |at, _| Some(varint(bytes, at)?.1))
+}
+
+fn after_length(bytes: &[u8]) -> Option<usize> {
+    varint(bytes, 0).filter(|(length, at)| *length == (bytes.len() - at) as u64).map(|(_, at)| at)
+}
+
+/// Only strings below 64 bytes, whose length is one byte.
+fn avro_strings(bytes: &[u8]) -> Vec<Range<usize>> {
+    let lengths = bytes.iter().zip(1..).filter(|(byte, _)| byte.is_ascii() && byte.is_multiple_of(2));
+    lengths.filter_map(|(byte, start)| payload(bytes, start, (byte / 2).into())).collect()
 }
 
 /// Returns a number and its end.
@@ -79,9 +114,9 @@ fn payload(bytes: &[u8], start: usize, length: u64) -> Option<Range<usize>> {
     Some(start..start.checked_add(length.try_into().ok()?)?).filter(|payload| payload.end <= bytes.len())
 }
 
-/// Reads Protobuf's fields from `at` to the end. A field is a message if it can be read as one and is not plain text.
-fn fields(bytes: &[u8], mut at: usize, levels: usize) -> Option<Vec<Range<usize>>> {
-    let mut strings = Vec::new();
+/// Reads Protobuf from `at` to the end, and returns the number and the content of each field that has a length.
+fn fields(bytes: &[u8], mut at: usize) -> Option<Vec<(u64, Range<usize>)>> {
+    let mut fields = Vec::new();
     while at < bytes.len() {
         let (tag, start) = varint(bytes, at).filter(|(tag, _)| tag >> 3 > 0)?;
         at = match tag & 7 {
@@ -90,16 +125,12 @@ fn fields(bytes: &[u8], mut at: usize, levels: usize) -> Option<Vec<Range<usize>
             5 => payload(bytes, start, 4)?.end,
             2 => {
                 let (length, start) = varint(bytes, start)?;
-                let field = payload(bytes, start, length)?;
-                let is_text = || str::from_utf8(&bytes[field.clone()]).is_ok_and(|text| !has_framing(text.as_bytes()));
-                let inner = (levels > 0 && !is_text()).then(|| fields(&bytes[..field.end], start, levels - 1));
-                strings.extend(inner.flatten().unwrap_or_else(|| vec![field.clone()]));
-                field.end
+                fields.push_mut((tag >> 3, payload(bytes, start, length)?)).1.end
             }
             _ => return None,
         };
     }
-    Some(strings)
+    Some(fields)
 }
 
 /// What follows the head of an item in MessagePack or CBOR.
@@ -108,36 +139,59 @@ enum Item {
     /// So many bytes that are not text.
     Other(u64),
     /// So many items, or all up to an end.
-    Items(Option<u64>),
+    Array(Option<u64>),
+    /// The same, with two items for each entry.
+    Map(Option<u64>),
     End,
+}
+
+/// An array or a map that has not ended.
+struct Open {
+    is_map: bool,
+    items: Option<u64>,
+    read: u64,
 }
 
 /// Reads the head of an item, and returns its size too.
 type ItemReader = fn(&[u8]) -> Option<(Item, usize)>;
 
 /// Reads maps and arrays up to the end.
-fn items(bytes: &[u8], read: ItemReader) -> Option<Vec<Range<usize>>> {
-    let (mut strings, mut open, mut at) = (Vec::new(), Vec::<Option<u64>>::new(), 0);
+fn items(bytes: &[u8], read: ItemReader) -> Option<Layout> {
+    let (mut layout, mut open, mut at) = (Layout::default(), Vec::<Open>::new(), 0);
     while at < bytes.len() {
         let (item, size) = read(&bytes[at..])?;
         match (open.last_mut(), &item) {
-            (Some(Some(left)), _) => *left -= 1,
-            (Some(None), _) | (None, Item::Items(_)) => {}
-            (None, _) => return None,
+            (Some(outer @ Open { items: None, .. }), Item::End) => outer.items = Some(outer.read),
+            (_, Item::End) | (None, Item::String(_) | Item::Other(_)) => return None,
+            (Some(Open { is_map, read, .. }), _) => {
+                layout.json.extend((*read > 0).then_some(if *is_map && *read % 2 == 1 { b':' } else { b',' }));
+                *read += 1;
+            }
+            (None, _) => {}
         }
         at += size;
         match item {
             Item::String(length) => {
-                strings.push(payload(bytes, at, length)?);
-                at += length as usize;
+                let string = payload(bytes, at, length)?;
+                at = layout.strings.push_mut(string.clone()).end;
+                layout.quote(bytes, string);
             }
-            Item::Other(length) => at = payload(bytes, at, length)?.end,
-            Item::Items(count) => open.push(count),
-            Item::End => drop(open.pop_if(|count| count.is_none())?),
+            Item::Other(length) => {
+                at = payload(bytes, at, length)?.end;
+                layout.json.push(b'0');
+            }
+            Item::Array(items) | Item::Map(items) => {
+                let is_map = matches!(item, Item::Map(_));
+                layout.json.push(if is_map { b'{' } else { b'[' });
+                open.push(Open { is_map, items, read: 0 });
+            }
+            Item::End => {}
         }
-        while open.pop_if(|left| *left == Some(0)).is_some() {}
+        while let Some(Open { is_map, .. }) = open.pop_if(|it| it.items == Some(it.read)) {
+            layout.json.push(if is_map { b'}' } else { b']' });
+        }
     }
-    open.is_empty().then_some(strings)
+    open.is_empty().then_some(layout)
 }
 
 /// Returns the big-endian number of `size` bytes after the first, and the size of both.
@@ -149,8 +203,8 @@ fn message_pack_item(head: &[u8]) -> Option<(Item, usize)> {
     let sized = |size, item: fn(u64) -> Item| argument(head, size).map(|(number, size)| (item(number), size));
     let item = match head[0] {
         ..0x80 | 0xc0 | 0xc2 | 0xc3 | 0xe0.. => Item::Other(0),
-        first @ 0x80..0x90 => Item::Items(Some(2 * u64::from(first - 0x80))),
-        first @ 0x90..0xa0 => Item::Items(Some((first - 0x90).into())),
+        first @ 0x80..0x90 => Item::Map(Some(2 * u64::from(first - 0x80))),
+        first @ 0x90..0xa0 => Item::Array(Some((first - 0x90).into())),
         first @ 0xa0..0xc0 => Item::String((first - 0xa0).into()),
         0xc1 => return None,
         first @ 0xc4..=0xc6 => return sized(1 << (first - 0xc4), Item::String),
@@ -159,8 +213,8 @@ fn message_pack_item(head: &[u8]) -> Option<(Item, usize)> {
         first @ 0xd4..=0xd8 => Item::String(1 + (1 << (first - 0xd4))),
         first @ 0xca..=0xd3 => Item::Other(1 << (first & 3)),
         first @ 0xd9..=0xdb => return sized(1 << (first - 0xd9), Item::String),
-        first @ (0xdc | 0xdd) => return sized(2 << (first & 1), |count| Item::Items(Some(count))),
-        first @ (0xde | 0xdf) => return sized(2 << (first & 1), |count| Item::Items(Some(2 * count))),
+        first @ (0xdc | 0xdd) => return sized(2 << (first & 1), |count| Item::Array(Some(count))),
+        first @ (0xde | 0xdf) => return sized(2 << (first & 1), |count| Item::Map(Some(2 * count))),
     };
     Some((item, 1))
 }
@@ -170,16 +224,17 @@ fn cbor_item(head: &[u8]) -> Option<(Item, usize)> {
     let (number, size) = match (major, minor) {
         (_, ..24) => (minor.into(), 1),
         (_, 24..28) => argument(head, 1 << (minor - 24))?,
-        (2..=5, 31) => return Some((Item::Items(None), 1)),
+        (2..=4, 31) => return Some((Item::Array(None), 1)),
+        (5, 31) => return Some((Item::Map(None), 1)),
         (7, 31) => return Some((Item::End, 1)),
         _ => return None,
     };
     let item = match major {
         2 | 3 => Item::String(number),
-        4 => Item::Items(Some(number)),
-        5 => Item::Items(Some(number.checked_mul(2)?)),
+        4 => Item::Array(Some(number)),
+        5 => Item::Map(Some(number.checked_mul(2)?)),
         // A tag precedes its item.
-        6 => Item::Items(Some(1)),
+        6 => Item::Array(Some(1)),
         _ => Item::Other(0),
     };
     Some((item, size))
