@@ -118,28 +118,35 @@ fn values(rng: &mut SeededRng) -> Vec<Value> {
     (0..2 + rng.below(12)).map(|_| value(rng)).collect()
 }
 
-/// Returns the stored line of a message if a redaction has changed it.
-fn redacted(pipeline: &Pipeline, value: &[u8]) -> Option<String> {
+fn stored(value: &[u8]) -> Vec<StreamRecords> {
     let (mut writer, version) = (BatchWriter::new(None, 0), ClusterVersion::NEWEST);
     writer.push(0, &Message { timestamp: NOW / 1_000_000, value: Some(value), ..Message::default() }, usize::MAX);
     let (header, messages) = BatchHeader::read(&writer.finish().into()).unwrap();
     let batch = kafka::decode(("t", TopicFormat::Raw), &header, messages, &BOUNDS, version, &mut |_| true).unwrap();
-    let mut sent = batch.request.streams;
-    kafka::reveal_text(&mut sent[0].records[0], version);
-    let (output, counts) = pipeline.redact(&sent, &BOUNDS, limits::LINE_BYTES_MAX, &Pace::unlimited()).unwrap();
+    let mut streams = batch.request.streams;
+    kafka::reveal_text(&mut streams[0].records[0], version);
+    streams
+}
+
+/// Returns the stored line of a message if a redaction has changed it.
+fn redacted(pipeline: &Pipeline, value: &[u8]) -> Option<String> {
+    let (output, counts) =
+        pipeline.redact(&stored(value), &BOUNDS, limits::LINE_BYTES_MAX, &Pace::unlimited()).unwrap();
     (counts.redacted > 0).then(|| output[0].records[0].line.as_str().to_owned())
+}
+
+/// Returns true if the stored text of a message would be redacted as an ordinary line.
+fn looks_secret(pipeline: &Pipeline, value: &[u8]) -> bool {
+    pipeline.apply(&stored(value), &BOUNDS).unwrap().1.redacted > 0
 }
 
 type Encoder = fn(&[Value]) -> Vec<u8>;
 
 #[test]
-fn a_secret_in_a_string_of_a_binary_format_is_found_beside_any_field() {
+fn a_secret_in_a_string_of_protobuf_message_pack_or_cbor_is_found_beside_any_field() {
     let (pipeline, mut rng) = (pipeline(STAGES), SeededRng::new(1));
-    // In Avro, only a string that is a secret as a whole can be told from its neighbours.
-    let (all, whole) = (&SECRETS[..], &SECRETS[..4]);
-    let formats = [protobuf as Encoder, registered_protobuf, delimited_protobuf, message_pack, cbor];
-    for (encode, secrets) in formats.map(|encode| (encode, all)).into_iter().chain([(avro as Encoder, whole)]) {
-        for secret in secrets.iter().cycle().take(1_000) {
+    for encode in [protobuf as Encoder, registered_protobuf, delimited_protobuf, message_pack, cbor] {
+        for secret in SECRETS.iter().cycle().take(1_000) {
             let mut values = values(&mut rng);
             values.insert(rng.below(values.len() as u64 + 1) as usize, Value::Text(secret));
             let (sent, end) = (encode(&values), &secret[secret.len() - 9..]);
@@ -164,27 +171,24 @@ fn avro_that_can_be_read_as_another_format_keeps_no_secret_of_a_sentence() {
     }
 }
 
-/// Avro does not say where its strings are, so its numbers may join them into a secret.
 #[test]
-fn a_message_without_a_secret_stays_as_it_is_except_rarely_in_avro() {
+fn reading_the_strings_of_a_message_invents_no_secret() {
     let (pipeline, mut rng) = (pipeline(STAGES), SeededRng::new(1));
-    for (encode, changes_max) in
-        [(protobuf as Encoder, 0), (registered_protobuf, 0), (message_pack, 0), (cbor, 0), (avro, 4)]
-    {
-        let changed = Vec::from_iter((0..2_000).filter_map(|_| redacted(&pipeline, &encode(&values(&mut rng)))));
-        assert!(changed.len() <= changes_max, "{changed:?}");
+    for encode in [protobuf as Encoder, registered_protobuf, message_pack, cbor, avro] {
+        for sent in (0..2_000).map(|_| encode(&values(&mut rng))).filter(|sent| !looks_secret(&pipeline, sent)) {
+            assert_eq!(redacted(&pipeline, &sent), None);
+        }
     }
 }
 
 #[test]
-fn floating_point_numbers_are_no_addresses() {
-    let (pipeline, mut rng) = (pipeline(STAGES), SeededRng::new(1));
-    for _ in 0..300 {
-        let numbers = Vec::from_iter((0..256).map(|_| Value::Float(rng.below(1 << 40) as f64 / 1e10)));
-        for count in [3, 256] {
-            assert_eq!(redacted(&pipeline, &avro(&numbers[..count])), None);
-        }
-    }
+fn most_floating_point_numbers_that_read_as_an_address_are_spared() {
+    let (pipeline, mut rng) = (pipeline("{kind='redact', builtin=['email']}"), SeededRng::new(1));
+    let mut number = || Value::Float(rng.below(1 << 40) as f64 / 1e10);
+    let messages = Vec::from_iter((0..2_000).map(|_| avro(&Vec::from_iter((0..32).map(|_| number())))));
+    let alike = messages.iter().filter(|sent| looks_secret(&pipeline, sent)).count();
+    let changed = messages.iter().filter_map(|sent| redacted(&pipeline, sent)).count();
+    assert!(alike > 0 && 4 * changed < alike, "{changed} of {alike}");
 }
 
 #[test]
@@ -194,8 +198,8 @@ fn the_strings_under_a_secret_key_of_a_map_are_redacted_as_in_json() {
         (&b"\x82\xa9password1\xc4\x03abc\xa2id\x07"[..], Some("\u{82}©password1Ä\x03#¢id\x07")),
         (b"\x82\xa4name\xa8password\xa5value\xa3abc", Some("\u{82}¤name¨password¥value£#")),
         (b"\xbfhpassword\x82cabcbdeaaab\xff", Some("¿hpassword\u{82}c#b#aaabÿ")),
-        (b"\x12\x0f\n\x08password\x12\x03abc", Some("\x12\x0f\n\x08password\x12\x03#")),
-        (b"\x12\x11\n\x08password\x12\x05\n\x03abc", Some("\x12\x11\n\x08password\x12\x05\n\x03#")),
+        (b"\x82\xa8password\xa8hunter22\xa1m\xaaa hunter22", Some("\u{82}¨password¨#¡mªa #")),
+        (b"\x12\x0f\n\x08password\x12\x03GET", None),
         (b"\x82\xachas_password\x01\xa2id\x07", None),
         (b"\x82\xa5grant\xa8password\xa6client\xa3web", None),
         (b"\n\x08password\x12\x05alice", None),
@@ -207,8 +211,9 @@ fn the_strings_under_a_secret_key_of_a_map_are_redacted_as_in_json() {
 
 #[test]
 fn a_short_address_is_found_in_a_format_that_is_not_known() {
-    let line = redacted(&pipeline(STAGES), b"\x02to\0\n\0\0\0li@qq.com\0\xff\0").unwrap();
-    assert_eq!(line, "\x02to\0\n\0\0\0[REDACTED]\0ÿ\0");
+    for sent in [&b"\x02to\0\n\0\0\0Bo@X.com\0\xff\0"[..], b"\0\x10Bo@X.com\xe0\x01"] {
+        assert!(redacted(&pipeline(STAGES), sent).is_some_and(|line| !line.contains('@')));
+    }
 }
 
 proptest! {

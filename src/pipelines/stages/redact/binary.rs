@@ -2,28 +2,27 @@
 
 use std::ops::Range;
 
+use millpond_base::limits::REDACTION_SEARCHED_SECRETS_MAX;
 use millpond_decode::protocol::kafka::{SentAs, StandIns};
 
 use super::escapes::find_in_translation;
-use super::framing::{Layout, has_framing, is_text};
-use super::keys::SecretKeys;
-use super::{RedactStage, card, email};
+use super::framing::{Document, has_framing};
+use super::{RedactStage, card, email, occurrences};
 use crate::Pace;
 use crate::stages::Stage as _;
 
 /// The size of a character that stands for a byte.
 const STAND_IN_BYTES: usize = 2;
-/// Binary numbers often read as an address with less text, because most floating-point numbers have the byte of `@`.
-const CERTAIN_TEXT_BYTES_MIN: usize = 14;
 /// The length of `a@b.cd`.
-const STRING_BYTES_MIN: usize = 6;
+const ADDRESS_BYTES_MIN: usize = 6;
 
 /// What a value seems to be. The default is plain text.
 #[derive(Default)]
 pub(super) struct Content {
     stand_ins: Option<StandIns>,
-    /// Set if the value is in a binary format. It may be valid UTF-8 as a whole too.
-    layout: Option<Layout>,
+    /// Set for a binary format, which may be valid UTF-8 too.
+    is_binary: bool,
+    document: Option<Document>,
     /// Where each byte of the message and its end are in the text.
     starts: Vec<usize>,
 }
@@ -37,87 +36,25 @@ impl Content {
             _ => return Self::default(),
         };
         let (bytes, starts) = sent_bytes(stand_ins, text);
-        let layout = Layout::of(&bytes).map(|mut layout| {
-            let is_searched =
-                |string: &Range<usize>| string.len() >= STRING_BYTES_MIN && is_text(&bytes[string.clone()]);
-            layout.strings.retain(is_searched);
-            layout.strings.sort_by_key(|string| string.start);
-            layout.guesses.retain(is_searched);
-            layout
-        });
-        Self { stand_ins, layout, starts }
+        let document = Document::of(&bytes);
+        Self { stand_ins, is_binary: document.is_some() || has_framing(text), document, starts }
     }
 
-    /// Returns true if a span starts before a string and has all of it. A secret in that string is found there.
-    fn joins_strings(&self, span: &Range<usize>) -> bool {
-        let strings = self.layout.as_ref().map_or(&[][..], |layout| &layout.strings);
-        let next = strings.get(strings.partition_point(|string| self.starts[string.start] <= span.start));
-        next.is_some_and(|string| self.starts[string.end] <= span.end)
-    }
-
-    fn in_text(&self, bytes: &Range<usize>) -> Range<usize> {
-        self.starts[bytes.start]..self.starts[bytes.end]
-    }
-
-    /// Searches each string apart from its neighbours. `^` and `$` still mean the ends of the value.
-    fn find_in_strings(
-        &self,
-        text: &[u8],
-        spans: &mut Vec<Range<usize>>,
-        find: impl Fn(&[u8], &mut Vec<Range<usize>>),
-    ) {
-        let Some(Layout { strings, guesses, .. }) = &self.layout else { return };
-        let (mut line, mut found) = (Vec::new(), Vec::new());
-        for (at, string) in strings.iter().chain(guesses).map(|string| self.in_text(string)).enumerate() {
-            line.clear();
-            line.extend([b"\n", &text[string.clone()], b"\n"].into_iter().flatten());
-            find(&line, &mut found);
-            let place = |at: usize| (string.start + at).saturating_sub(1).clamp(string.start, string.end);
-            // Only a secret of exactly the guessed length shows that the guess was right.
-            let counts = |span: &Range<usize>| if at < strings.len() { !span.is_empty() } else { *span == string };
-            spans.extend(found.drain(..).map(|span| place(span.start)..place(span.end)).filter(counts));
-        }
-    }
-
-    /// Finds the strings under the secret keys of maps.
-    fn find_in_maps(&self, keys: &SecretKeys, spans: &mut Vec<Range<usize>>) {
-        let Some(Layout { json, places, .. }) = &self.layout else { return };
+    fn find_in_document(&self, spans: &mut Vec<Range<usize>>, find: impl FnOnce(&[u8], &mut Vec<Range<usize>>)) {
+        let Some(document) = &self.document else { return };
         let mut found = Vec::new();
-        keys.find(json, &mut found);
-        for span in found {
-            let first = places.partition_point(|(at, string)| at + string.len() <= span.start);
-            for (at, string) in places[first..].iter().take_while(|(at, _)| *at < span.end) {
-                let place = |in_json: usize| string.start + in_json.saturating_sub(*at).min(string.len());
-                spans.extend(Some(self.in_text(&(place(span.start)..place(span.end)))).filter(|it| !it.is_empty()));
-            }
-        }
+        find(&document.json, &mut found);
+        let parts = found.into_iter().flat_map(|span| document.in_message(span));
+        spans.extend(parts.map(|part| self.starts[part.start]..self.starts[part.end]));
     }
 
-    fn count_bytes(&self, text: &[u8], span: Range<usize>) -> usize {
-        self.stand_ins.map_or(0, |stand_ins| span.filter(|at| first_byte(stand_ins, &text[*at..]).is_some()).count())
+    /// Returns true for a span of a binary format with too little UTF-8 in a row for an address. Most floating-point numbers have an `@`.
+    fn is_noise(&self, text: &[u8], span: &Range<usize>) -> bool {
+        let Some(stand_ins) = self.stand_ins.filter(|_| self.is_binary) else { return false };
+        let is_byte = |at: usize| (at.saturating_sub(1)..=at).any(|at| first_byte(stand_ins, &text[at..]).is_some());
+        let are_bytes = Vec::from_iter(span.clone().map(is_byte));
+        are_bytes.split(|is_byte| *is_byte).all(|run| run.len() < ADDRESS_BYTES_MIN)
     }
-
-    /// Returns true if numbers may have made a span by chance. That takes an unusual spelling, and little text or a binary top-level domain.
-    fn is_doubtful(&self, text: &[u8], span: &Range<usize>) -> bool {
-        let is_plain = |byte: &&u8| (b' '..=b'~').contains(*byte);
-        let before = text[..span.start].iter().rev().take(CERTAIN_TEXT_BYTES_MIN).take_while(is_plain).count();
-        let after = text[span.end..].iter().take(CERTAIN_TEXT_BYTES_MIN).take_while(is_plain).count();
-        let own = span.len().saturating_sub(self.count_bytes(text, span.clone()) * STAND_IN_BYTES);
-        let top = span.clone().rfind(|at| text[*at] == b'.').unwrap_or(span.start)..span.end;
-        self.layout.is_some()
-            && self.stand_ins.is_some()
-            && !has_usual_domain(&text[span.clone()])
-            && (before + own + after < CERTAIN_TEXT_BYTES_MIN || self.count_bytes(text, top) > 0)
-    }
-}
-
-/// Returns true if `@` is followed by a label of at least two characters, a dot and two more letters, all in ASCII and in one case.
-fn has_usual_domain(address: &[u8]) -> bool {
-    let domain = address.rsplit(|byte| *byte == b'@').next().unwrap_or_default();
-    [u8::is_ascii_lowercase, u8::is_ascii_uppercase].iter().any(|is_letter| {
-        let label = domain.iter().take_while(|it| is_letter(it) || it.is_ascii_digit() || **it == b'-').count();
-        label >= 2 && matches!(&domain[label..], [b'.', first, second, ..] if is_letter(first) && is_letter(second))
-    })
 }
 
 /// Returns the bytes of a value, and where each of them and their end are in its text.
@@ -142,50 +79,38 @@ impl RedactStage {
         spans: &mut Vec<Range<usize>>,
         pace: &Pace<'_>,
     ) {
-        let (patterns, tokens) =
-            self.patterns.split_at(if content.layout.is_some() { self.own_patterns } else { self.patterns.len() });
-        let find = |text: &[u8], spans: &mut _| self.find_patterns(patterns, text, spans, pace);
+        let find = |text: &[u8], spans: &mut _| self.find_patterns(text, spans, pace);
         find(text, spans);
-        if !tokens.is_empty() {
-            let mut found = Vec::new();
-            self.find_patterns(tokens, text, &mut found, pace);
-            spans.extend(
-                found
-                    .into_iter()
-                    .filter(|span| content.count_bytes(text, span.clone()) == 0 && !content.joins_strings(span)),
-            );
-        }
         if let Some(stand_ins) = content.stand_ins.filter(|_| self.follows_secrets()) {
             find_in_translation(text, spans, |rest| as_utf8(stand_ins, rest), find);
             find_in_translation(text, spans, |rest| as_latin1(stand_ins, rest), find);
         }
-        self.keys.iter().for_each(|keys| content.find_in_maps(keys, spans));
-        content
-            .find_in_strings(text, spans, |text, spans| self.patterns.iter().for_each(|it| it.find(text, spans, pace)));
+        content.find_in_document(spans, |json, spans| {
+            find(json, spans);
+            let credentials = self.credentials_in(json).take(REDACTION_SEARCHED_SECRETS_MAX);
+            spans.extend(credentials.flat_map(|secret| occurrences(json, secret)));
+        });
     }
 
     /// Like [`Self::find_builtins`], in each reading.
     pub(super) fn find_builtins_in(&self, text: &[u8], content: &Content, spans: &mut Vec<Range<usize>>) {
         let find = |text: &[u8], spans: &mut _| self.find_builtins(text, spans);
-        content.find_in_strings(text, spans, find);
+        content.find_in_document(spans, find);
+        let Some(stand_ins) = content.stand_ins else { return find(text, spans) };
         let mut found = Vec::new();
         find(text, &mut found);
-        if let Some(stand_ins) = content.stand_ins.filter(|_| self.cards || self.emails) {
-            find_in_translation(text, &mut found, |rest| as_utf8(stand_ins, rest), find);
+        find_in_translation(text, &mut found, |rest| as_utf8(stand_ins, rest), find);
+        spans.extend(found.into_iter().filter(|span| !content.is_noise(text, span)));
+        if self.cards {
             // An address would take in the first byte of the UTF-8 that follows it.
-            if self.cards {
-                find_in_translation(text, &mut found, |rest| as_latin1(stand_ins, rest), card::find);
-            }
-            if self.emails {
-                // Text in a legacy encoding may have a control character too.
-                let is_word =
-                    |span: &Range<usize>| text[..span.start].ends_with(b" ") || text[span.end..].starts_with(b" ");
-                found.extend(
-                    legacy_addresses(stand_ins, text).into_iter().filter(|it| content.layout.is_none() || is_word(it)),
-                );
-            }
+            find_in_translation(text, spans, |rest| as_latin1(stand_ins, rest), card::find);
         }
-        spans.extend(found.into_iter().filter(|span| !content.is_doubtful(text, span) && !content.joins_strings(span)));
+        if self.emails && content.document.as_ref().is_none_or(|document| document.is_partial) {
+            // Text in a legacy encoding may have a control character too.
+            let is_word =
+                |span: &Range<usize>| text[..span.start].ends_with(b" ") || text[span.end..].starts_with(b" ");
+            spans.extend(legacy_addresses(stand_ins, text).into_iter().filter(|it| !content.is_binary || is_word(it)));
+        }
     }
 }
 

@@ -1,90 +1,77 @@
-//! Finds the strings of a message in a binary format, without its schema.
+//! Writes a message in Protobuf, MessagePack or CBOR as JSON, so that the detectors see its strings and keys.
 //!
-//! Many lengths and tags are letters or digits, and join a secret to its neighbour. Many numbers read as text.
+//! In the message, many lengths and tags are letters or digits, and join a secret to its neighbour. Other messages are sometimes in one of
+//! these formats by chance, so this never replaces a search of the whole message.
 
 use std::ops::Range;
 
 const NESTING_MAX: usize = 16;
 const REGISTRY_BYTES: usize = 5;
-/// A longer path is more likely a string of Avro, which is encoded alike.
+/// A longer path of a type is more likely a string of Avro, which is encoded alike.
 const TYPE_PATH_MAX: u64 = 4;
 const VARINT_BYTES_MAX: usize = 10;
 
-/// Returns false for the control characters that logs do not have.
-fn is_in_text(byte: u8) -> bool {
-    !byte.is_ascii_control() || byte.is_ascii_whitespace() || byte == b'\x1b'
-}
-
-pub(super) fn is_text(bytes: &[u8]) -> bool {
-    bytes.iter().all(|byte| is_in_text(*byte)) && str::from_utf8(bytes).is_ok()
-}
-
-/// Returns true if the bytes have a control character, or start like Protobuf's first field.
+/// Returns true if the bytes have a control character that logs do not have, or start like Protobuf's first field.
 pub(super) fn has_framing(bytes: &[u8]) -> bool {
-    bytes.starts_with(b"\n") || !bytes.iter().all(|byte| is_in_text(*byte))
+    let is_unusual = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace() && *byte != b'\x1b';
+    bytes.starts_with(b"\n") || bytes.iter().any(is_unusual)
 }
 
-/// What can be told of a message. Other formats and text sometimes have a layout by chance, so it never replaces a search of the whole.
+/// A message as JSON. Protobuf has no names, so it becomes a list of its strings.
 #[derive(Default)]
-pub(super) struct Layout {
-    pub(super) strings: Vec<Range<usize>>,
-    /// Avro does not say which values are strings, so every number is taken for a length. Most of these are wrong.
-    pub(super) guesses: Vec<Range<usize>>,
-    /// The maps as JSON, in which keys are searched as in any line.
+pub(super) struct Document {
     pub(super) json: Vec<u8>,
-    /// Where strings of the message start in `json`, in ascending order.
-    pub(super) places: Vec<(usize, Range<usize>)>,
+    /// Where each string starts in `json`, and where it is in the message.
+    places: Vec<(usize, Range<usize>)>,
+    /// Set if a string was left out, because it is not UTF-8.
+    pub(super) is_partial: bool,
 }
 
-impl Layout {
-    /// Returns `None` if the message seems to be text.
+impl Document {
     pub(super) fn of(bytes: &[u8]) -> Option<Self> {
-        if let Some(layout) = items(bytes, message_pack_item).or_else(|| items(bytes, cbor_item)) {
-            return Some(layout);
-        }
-        let headers = [after_registry_header(bytes), after_length(bytes), Some(0)];
-        let protobuf =
-            headers.into_iter().flatten().filter(|at| has_framing(&bytes[*at..])).find_map(|at| fields(bytes, at));
-        let mut layout = Self::default();
-        protobuf.iter().for_each(|fields| layout.add_fields(bytes, fields, NESTING_MAX));
-        let has_control = !bytes.iter().all(|byte| is_in_text(*byte));
-        // Avro can be read as Protobuf by chance.
-        if has_control && !layout.strings.iter().any(|string| is_text(&bytes[string.clone()])) {
-            layout.guesses = avro_strings(bytes);
-        }
-        (has_control || protobuf.is_some()).then_some(layout)
+        items(bytes, message_pack_item).or_else(|| items(bytes, cbor_item)).or_else(|| {
+            let starts = [after_registry_header(bytes), after_length(bytes), Some(0)].into_iter().flatten();
+            let fields = starts.filter(|at| has_framing(&bytes[*at..])).find_map(|at| fields(bytes, at))?;
+            let mut document = Self { json: b"[\n".into(), ..Self::default() };
+            document.add_fields(bytes, fields, NESTING_MAX);
+            Some(document)
+        })
     }
 
-    /// A field is a message if it can be read as one and is not plain text. One with the fields 1 and 2 is an entry of a map.
-    fn add_fields(&mut self, bytes: &[u8], outer: &[(u64, Range<usize>)], levels: usize) {
-        for (_, field) in outer {
-            let is_plain = is_text(&bytes[field.clone()]) && !has_framing(&bytes[field.clone()]);
-            let Some(inner) = (levels > 0 && !is_plain).then(|| fields(&bytes[..field.end], field.start)).flatten()
-            else {
-                self.strings.push(field.clone());
-                continue;
-            };
-            let known = self.strings.len();
-            self.add_fields(bytes, &inner, levels - 1);
-            // Text that starts with a line break may be read as a message by chance.
-            self.strings.extend(is_text(&bytes[field.clone()]).then(|| field.clone()));
-            if let ([(1, key), (2, _)], [first, value, ..]) = (&inner[..], &self.strings[known..])
-                && key == first
-            {
-                for (mark, string) in [(b'{', key.clone()), (b':', value.clone())] {
-                    self.json.push(mark);
-                    self.quote(bytes, string);
+    /// Returns the parts of the message's strings that a span of `json` covers.
+    pub(super) fn in_message(&self, span: Range<usize>) -> impl Iterator<Item = Range<usize>> {
+        let first = self.places.partition_point(|(at, string)| at + string.len() <= span.start);
+        let covered = self.places[first..].iter().take_while(move |(at, _)| *at < span.end);
+        let parts = covered.map(move |(at, string)| {
+            let place = |in_json: usize| string.start + in_json.saturating_sub(*at).min(string.len());
+            place(span.start)..place(span.end)
+        });
+        parts.filter(|part| !part.is_empty())
+    }
+
+    /// A field is a message if it can be read as one and is not plain text.
+    fn add_fields(&mut self, bytes: &[u8], outer: Vec<Range<usize>>, levels: usize) {
+        for field in outer {
+            let is_plain = !has_framing(&bytes[field.clone()]) && str::from_utf8(&bytes[field.clone()]).is_ok();
+            match (levels > 0 && !is_plain).then(|| fields(&bytes[..field.end], field.start)).flatten() {
+                Some(inner) => self.add_fields(bytes, inner, levels - 1),
+                None => {
+                    self.add_string(bytes, field);
+                    self.json.extend(b",\n");
                 }
-                self.json.extend(b"} ");
             }
         }
     }
 
-    fn quote(&mut self, bytes: &[u8], string: Range<usize>) {
-        let plain = |byte: &u8| if byte.is_ascii_control() || b"\"\\".contains(byte) { b'_' } else { *byte };
+    /// Spaces take the place of escapes, which would move the text.
+    fn add_string(&mut self, bytes: &[u8], string: Range<usize>) {
+        let is_text = str::from_utf8(&bytes[string.clone()]).is_ok();
+        let string = if is_text { string } else { string.start..string.start };
+        self.is_partial |= !is_text;
+        let plain = |byte: &u8| if byte.is_ascii_control() || b"\"\\".contains(byte) { b' ' } else { *byte };
         self.json.push(b'"');
         self.places.push((self.json.len(), string.clone()));
-        self.json.extend(bytes[string].iter().map(plain).chain([b'"']));
+        self.json.extend(bytes[string].iter().map(plain).chain(*b"\""));
     }
 }
 
@@ -98,12 +85,6 @@ fn after_length(bytes: &[u8]) -> Option<usize> {
     varint(bytes, 0).filter(|(length, at)| *length == (bytes.len() - at) as u64).map(|(_, at)| at)
 }
 
-/// Only strings below 64 bytes, whose length is one byte.
-fn avro_strings(bytes: &[u8]) -> Vec<Range<usize>> {
-    let lengths = bytes.iter().zip(1..).filter(|(byte, _)| byte.is_ascii() && byte.is_multiple_of(2));
-    lengths.filter_map(|(byte, start)| payload(bytes, start, (byte / 2).into())).collect()
-}
-
 /// Returns a number and its end.
 fn varint(bytes: &[u8], at: usize) -> Option<(u64, usize)> {
     let end = at + 1 + bytes.get(at..)?.iter().take(VARINT_BYTES_MAX).position(u8::is_ascii)?;
@@ -114,8 +95,8 @@ fn payload(bytes: &[u8], start: usize, length: u64) -> Option<Range<usize>> {
     Some(start..start.checked_add(length.try_into().ok()?)?).filter(|payload| payload.end <= bytes.len())
 }
 
-/// Reads Protobuf from `at` to the end, and returns the number and the content of each field that has a length.
-fn fields(bytes: &[u8], mut at: usize) -> Option<Vec<(u64, Range<usize>)>> {
+/// Reads Protobuf from `at` to the end, and returns the content of each field that has a length.
+fn fields(bytes: &[u8], mut at: usize) -> Option<Vec<Range<usize>>> {
     let mut fields = Vec::new();
     while at < bytes.len() {
         let (tag, start) = varint(bytes, at).filter(|(tag, _)| tag >> 3 > 0)?;
@@ -125,7 +106,7 @@ fn fields(bytes: &[u8], mut at: usize) -> Option<Vec<(u64, Range<usize>)>> {
             5 => payload(bytes, start, 4)?.end,
             2 => {
                 let (length, start) = varint(bytes, start)?;
-                fields.push_mut((tag >> 3, payload(bytes, start, length)?)).1.end
+                fields.push_mut(payload(bytes, start, length)?).end
             }
             _ => return None,
         };
@@ -156,15 +137,17 @@ struct Open {
 type ItemReader = fn(&[u8]) -> Option<(Item, usize)>;
 
 /// Reads maps and arrays up to the end.
-fn items(bytes: &[u8], read: ItemReader) -> Option<Layout> {
-    let (mut layout, mut open, mut at) = (Layout::default(), Vec::<Open>::new(), 0);
+fn items(bytes: &[u8], read: ItemReader) -> Option<Document> {
+    let (mut document, mut open, mut at) = (Document::default(), Vec::<Open>::new(), 0);
     while at < bytes.len() {
         let (item, size) = read(&bytes[at..])?;
         match (open.last_mut(), &item) {
             (Some(outer @ Open { items: None, .. }), Item::End) => outer.items = Some(outer.read),
             (_, Item::End) | (None, Item::String(_) | Item::Other(_)) => return None,
             (Some(Open { is_map, read, .. }), _) => {
-                layout.json.extend((*read > 0).then_some(if *is_map && *read % 2 == 1 { b':' } else { b',' }));
+                // A line break keeps a pattern from running on into the next value.
+                let separator = if *is_map && *read % 2 == 1 { ":" } else { ",\n" };
+                document.json.extend(if *read > 0 { separator } else { "\n" }.bytes());
                 *read += 1;
             }
             (None, _) => {}
@@ -173,25 +156,25 @@ fn items(bytes: &[u8], read: ItemReader) -> Option<Layout> {
         match item {
             Item::String(length) => {
                 let string = payload(bytes, at, length)?;
-                at = layout.strings.push_mut(string.clone()).end;
-                layout.quote(bytes, string);
+                at = string.end;
+                document.add_string(bytes, string);
             }
             Item::Other(length) => {
                 at = payload(bytes, at, length)?.end;
-                layout.json.push(b'0');
+                document.json.push(b'0');
             }
             Item::Array(items) | Item::Map(items) => {
                 let is_map = matches!(item, Item::Map(_));
-                layout.json.push(if is_map { b'{' } else { b'[' });
+                document.json.push(if is_map { b'{' } else { b'[' });
                 open.push(Open { is_map, items, read: 0 });
             }
             Item::End => {}
         }
         while let Some(Open { is_map, .. }) = open.pop_if(|it| it.items == Some(it.read)) {
-            layout.json.push(if is_map { b'}' } else { b']' });
+            document.json.push(if is_map { b'}' } else { b']' });
         }
     }
-    open.is_empty().then_some(layout)
+    open.is_empty().then_some(document)
 }
 
 /// Returns the big-endian number of `size` bytes after the first, and the size of both.

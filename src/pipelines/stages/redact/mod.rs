@@ -70,9 +70,7 @@ pub(super) struct RedactStage {
     cards: bool,
     emails: bool,
     tokens: bool,
-    /// The user's patterns, and then those of tokens.
     patterns: Vec<SecretPattern>,
-    own_patterns: usize,
     keys: Option<SecretKeys>,
     /// The fields and labels that are left as they are.
     exempt: Vec<String>,
@@ -97,12 +95,11 @@ impl Stage for RedactStage {
         }
         let [cards, emails, tokens] =
             [Builtin::Card, Builtin::Email, Builtin::Token].map(|kind| builtin.contains(&kind));
-        let own_patterns = patterns.len();
         let of_tokens = tokens.then(SecretPattern::tokens).into_iter().flatten();
         let patterns =
             patterns.iter().map(|pattern| SecretPattern::new(pattern)).chain(of_tokens).collect::<Result<_, _>>()?;
         let keys = (!fields.is_empty()).then(|| SecretKeys::new(&fields)).transpose()?;
-        Ok(Self { cards, emails, tokens, patterns, own_patterns, keys, exempt, with: with.into() })
+        Ok(Self { cards, emails, tokens, patterns, keys, exempt, with: with.into() })
     }
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
@@ -273,11 +270,12 @@ impl RedactStage {
     }
 
     /// JSON's escapes are read as their characters, so that a document gives the same result as its members.
-    fn find_patterns(&self, patterns: &[SecretPattern], text: &[u8], spans: &mut Vec<Range<usize>>, pace: &Pace<'_>) {
-        let find = |text: &[u8], spans: &mut _| patterns.iter().for_each(|pattern| pattern.find(text, spans, pace));
+    fn find_patterns(&self, text: &[u8], spans: &mut Vec<Range<usize>>, pace: &Pace<'_>) {
+        let find =
+            |text: &[u8], spans: &mut _| self.patterns.iter().for_each(|pattern| pattern.find(text, spans, pace));
         // A user's pattern may also spell an escape.
         find(text, spans);
-        if !patterns.is_empty() && has_json_character(text) {
+        if !self.patterns.is_empty() && has_json_character(text) {
             find_in_translation(text, spans, json_character, find);
         }
         self.keys.iter().for_each(|keys| keys.find(text, spans));
