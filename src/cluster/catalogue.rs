@@ -105,6 +105,14 @@ impl Catalogue {
         self.0.is_empty()
     }
 
+    pub(super) fn encoded_bytes_max(&self) -> usize {
+        /// More than MessagePack needs for the lengths and the version of a kind or an object.
+        const OVERHEAD: usize = 32;
+        let of_objects =
+            self.0.keys().flat_map(|kind| self.encoded(kind)).map(|(name, value)| name.len() + value.len());
+        of_objects.chain(self.0.keys().map(String::len)).map(|bytes| bytes + OVERHEAD).sum()
+    }
+
     /// Returns the name and the stored value of each object of a kind.
     pub(super) fn encoded(&self, kind: &str) -> impl Iterator<Item = (&str, &[u8])> {
         let objects = self.0.get(kind).into_iter().flat_map(|objects| &objects.by_name);

@@ -260,6 +260,8 @@ impl ClusterState {
             rmp_serde::encode::write(&mut bytes, &self.growth).expect("serializing plain data cannot fail");
         }
         if !self.catalogue.is_empty() {
+            // A buffer that grows by doubling takes several times the catalogue's size, because freed pages stay resident for a while.
+            bytes.reserve_exact(self.catalogue.encoded_bytes_max());
             rmp_serde::encode::write(&mut bytes, &self.catalogue).expect("serializing plain data cannot fail");
         }
         bytes

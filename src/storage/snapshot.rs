@@ -150,7 +150,8 @@ pub fn write(disk: &dyn Disk, snapshot: &ShardSnapshot, conf: &[u8]) -> Result<(
     let (version, rest) = if tier.is_empty() && *fence == RaftIndex(0) {
         (if bundles.is_empty() { VERSION_2 } else { VERSION_3 }, encode_list(bundles, BUNDLE_BYTES, encode_bundle))
     } else {
-        (VERSION, chunks(&rmp_serde::to_vec(&(bundles, tier, fence)).expect("serializing plain data cannot fail")))
+        let rest = rmp_serde::to_vec(&(bundles, tier, fence)).expect("serializing plain data cannot fail");
+        (VERSION, chunks(&rest.into()))
     };
     let image = SnapshotFileContents {
         version,
@@ -160,7 +161,7 @@ pub fn write(disk: &dyn Disk, snapshot: &ShardSnapshot, conf: &[u8]) -> Result<(
         next_offset: snapshot.next_offset,
         time: snapshot.time,
         sections: [
-            chunks(conf),
+            chunks(&Bytes::copy_from_slice(conf)),
             encode_list(&snapshot.segments, meta::BYTES, meta::encode),
             snapshot.keys.clone(),
             snapshot.streams.clone(),
@@ -477,8 +478,8 @@ pub(super) fn redb_error<'a>(action: &'static str, file: &'a str) -> impl FnOnce
     move |source| SnapshotError::Redb { action, file: file.to_owned(), source: Box::new(source) }
 }
 
-fn chunks(bytes: &[u8]) -> Vec<Bytes> {
-    bytes.chunks(SNAPSHOT_VALUE_BYTES_MAX).map(Bytes::copy_from_slice).collect()
+fn chunks(bytes: &Bytes) -> Vec<Bytes> {
+    bytes.chunks(SNAPSHOT_VALUE_BYTES_MAX).map(|chunk| bytes.slice_ref(chunk)).collect()
 }
 
 /// Encodes items of `item_bytes` each as values that hold whole items.

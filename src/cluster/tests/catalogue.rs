@@ -53,6 +53,16 @@ fn an_object_changes_only_from_the_version_that_the_writer_saw() {
 }
 
 #[test]
+fn a_snapshot_of_a_large_catalogue_takes_hardly_more_memory_than_its_size() {
+    let mut cluster = upgraded();
+    for number in 0..66 {
+        apply(&mut cluster, &create(&number.to_string(), 16_000));
+    }
+    let snapshot = cluster.encode();
+    assert!(snapshot.capacity() < snapshot.len() / 100 * 101, "{} for {}", snapshot.capacity(), snapshot.len());
+}
+
+#[test]
 fn objects_are_bounded_in_size_and_in_total() {
     let (mut cluster, bytes) = (upgraded(), limits::CATALOGUE_OBJECT_BYTES_MAX);
     assert!(matches!(expect_rejected(&mut cluster, &create("a", bytes)), ClusterCommandError::ObjectTooLarge { .. }));
