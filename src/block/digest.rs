@@ -19,6 +19,8 @@ use super::values::SLACK;
 
 /// The number of rows serialized before any is hashed. Reading bytes right after writing them in small pieces stalls the CPU.
 const HASH_BATCH_ROWS: usize = 32;
+/// A batch of large rows ends sooner, because it is a copy of them.
+const HASH_BATCH_BYTES: usize = 64 << 10;
 
 /// Computes the digest of `rows`, which must include metadata. `line` appends a row's line on demand, so the lines need not be held in
 /// memory.
@@ -37,9 +39,13 @@ pub(super) fn digest<E>(
     let tombstones = rows.streams.iter().position(Stream::is_erased);
     let names: Vec<(Vec<u8>, usize)> = metadata.names.iter().map(|name| padded(name)).collect();
     let (mut sum, mut ends, mut field, mut value) = (0_u128, Vec::new(), 0, 0);
-    for first in (0..rows.len()).step_by(HASH_BATCH_ROWS) {
+    let mut unread = 0..rows.len();
+    while !unread.is_empty() {
         bytes.clear();
-        for row in first..rows.len().min(first + HASH_BATCH_ROWS) {
+        while ends.len() < HASH_BATCH_ROWS
+            && bytes.len() < HASH_BATCH_BYTES
+            && let Some(row) = unread.next()
+        {
             let mut fixed = [0; 36];
             fixed[..16].copy_from_slice(&streams[rows.stream[row] as usize].to_le_bytes());
             fixed[16..24].copy_from_slice(&rows.offset[row].to_le_bytes());
