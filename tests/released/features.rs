@@ -131,13 +131,13 @@ async fn its_stores_are_marked_and_its_tier_can_be_attached_once_the_upgrade_is_
     assert!(["tier/owners", "backup/owners"].iter().all(|markers| !dir.join(markers).exists()));
     world.run(&["upgrade", "finish", "--node", &node]).await;
     wait_until("the stores are marked and the tier is described", WAIT_TIMEOUT, async || {
-        let mut found = files(&dir.join("tier"), "");
-        found.retain(|path| path.to_string_lossy().contains("/descriptions/") && !path.to_string_lossy().contains('#'));
-        if found.len() == 3 && files(&dir.join("backup/owners"), "").len() >= 2 {
-            Ok(())
-        } else {
-            Err(format!("{found:?}"))
-        }
+        // An object has `#` in its name while it is written.
+        let written = |name| {
+            let paths = files(&dir.join(name), "").into_iter().map(|path| path.display().to_string());
+            Vec::from_iter(paths.filter(|path| !path.contains('#')))
+        };
+        let found = Vec::from_iter(written("tier").into_iter().filter(|path| path.contains("/descriptions/")));
+        if found.len() == 3 && written("backup/owners").len() >= 2 { Ok(()) } else { Err(format!("{found:?}")) }
     })
     .await;
     fs::rename(dir.join("backup"), dir.join("unmounted")).unwrap();
