@@ -30,10 +30,11 @@ async fn search_tier(
     found: &mut SourceTier,
 ) -> Result<(), StoreError> {
     let (store, own) = (context.tier.store().await?, context.tier.directory().map(|own| own.id));
+    // A cluster of 0.2.0 has no markers. They are listed last, or a tier that is mounted in between would pass for one of those.
+    let has_source = store.has_any(source.to_string()).await?;
     let (mut directories, mut outcome) = (marked_tiers(&*store).await?, Ok(()));
     directories.retain(|directory| Some(*directory) != own);
-    // A cluster of 0.2.0 has no markers.
-    if directories.is_empty() && !store.has_any(source.to_string()).await? {
+    if directories.is_empty() && !has_source {
         found.unused_url = context.tier.url();
     }
     let read = |directory| described::<ClusterDescription>(&*store, directory, ShardId::METADATA);
