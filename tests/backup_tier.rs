@@ -11,8 +11,8 @@ use millpond_client::http::{PushStreamEncoder, RetryingPushClient, encode};
 use millpond_core::backup::BackupManifest;
 
 use crate::backup::{ComparableRecord, flip_a_bit, records_of, run_failing, run_ok, uploaded_and_reused};
-use crate::harness::remains::containing;
-use crate::harness::{TestCluster, WAIT_TIMEOUT, files, now, wait_until};
+use crate::harness::remains::{containing, objects_containing};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, files, now, stored_objects, wait_until};
 
 const DAY: i64 = 86_400_000_000_000;
 const MARKER: &str = "zebrasecret";

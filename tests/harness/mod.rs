@@ -744,6 +744,12 @@ pub fn files(dir: &Path, end: &str) -> Vec<PathBuf> {
     found
 }
 
+/// Returns the sorted paths of the objects under a store's directory. One that is still being written has `#` in its name, and is lost if its
+/// node stops.
+pub fn stored_objects(dir: &Path) -> Vec<PathBuf> {
+    files(dir, "").into_iter().filter(|path| !path.to_string_lossy().contains('#')).collect()
+}
+
 /// Returns the value of a node's counter, or 0 if the node does not export it yet.
 pub async fn metric(world: &TestCluster, node: u64, name: &str) -> u64 {
     world.metrics(node).await.value::<u64>(name).ok().flatten().unwrap_or(0)

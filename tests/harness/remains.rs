@@ -8,7 +8,7 @@ use millpond_core::block::l0::EncodedBatch;
 use millpond_core::block::l1::SealedBlockReader;
 use millpond_core::block::rows::{ColumnProjection, DecodedRows};
 
-use super::files;
+use super::{files, stored_objects};
 
 const BLOCK_MAGIC: &[u8] = b"MPBK";
 /// The position of a batch's or block's length in its header.
@@ -17,11 +17,17 @@ const LENGTH_AT: usize = 56;
 /// Returns the files under `dir` that contain `text`. Blocks are found by their magic number, so this also covers recycled WAL files,
 /// unfinished copies and cached ranges.
 pub fn containing(dir: &Path, text: &str) -> Vec<PathBuf> {
-    let contains = |path: &PathBuf| {
-        // A running node may have removed the file since it was listed.
-        !found_in(&std::fs::read(path).unwrap_or_default().into(), &[text]).is_empty()
-    };
-    files(dir, "").into_iter().filter(contains).collect()
+    files(dir, "").into_iter().filter(|path| contains(path, text)).collect()
+}
+
+/// The same for the [`stored_objects`].
+pub fn objects_containing(dir: &Path, text: &str) -> Vec<PathBuf> {
+    stored_objects(dir).into_iter().filter(|path| contains(path, text)).collect()
+}
+
+fn contains(path: &Path, text: &str) -> bool {
+    // A running node may have removed the file since it was listed.
+    !found_in(&std::fs::read(path).unwrap_or_default().into(), &[text]).is_empty()
 }
 
 /// Returns those of the texts that the content of a file has.

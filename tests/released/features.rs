@@ -17,7 +17,7 @@ use std::process::Stdio;
 use millpond_api::rules::{AlertState, RULER_PATH, RuleHealth};
 
 use crate::harness::kafka::{KafkaListener, values};
-use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT, files, now, repository, wait_until};
+use crate::harness::{MILLPOND, TestCluster, WAIT_TIMEOUT, files, now, repository, stored_objects, wait_until};
 use crate::release::prepare_node;
 
 const STREAM: &str = r#"{app="a"}"#;
@@ -131,13 +131,13 @@ async fn its_stores_are_marked_and_its_tier_can_be_attached_once_the_upgrade_is_
     assert!(["tier/owners", "backup/owners"].iter().all(|markers| !dir.join(markers).exists()));
     world.run(&["upgrade", "finish", "--node", &node]).await;
     wait_until("the stores are marked and the tier is described", WAIT_TIMEOUT, async || {
-        // An object has `#` in its name while it is written.
-        let written = |name| {
-            let paths = files(&dir.join(name), "").into_iter().map(|path| path.display().to_string());
-            Vec::from_iter(paths.filter(|path| !path.contains('#')))
-        };
-        let found = Vec::from_iter(written("tier").into_iter().filter(|path| path.contains("/descriptions/")));
-        if found.len() == 3 && written("backup/owners").len() >= 2 { Ok(()) } else { Err(format!("{found:?}")) }
+        let mut found = stored_objects(&dir.join("tier"));
+        found.retain(|path| path.to_string_lossy().contains("/descriptions/"));
+        if found.len() == 3 && stored_objects(&dir.join("backup/owners")).len() >= 2 {
+            Ok(())
+        } else {
+            Err(format!("{found:?}"))
+        }
     })
     .await;
     fs::rename(dir.join("backup"), dir.join("unmounted")).unwrap();
@@ -189,7 +189,7 @@ async fn a_data_directory_from_before_the_upgrade_changes_no_store_that_was_mark
     upgraded.run(&["upgrade", "finish", "--node", &upgraded.url(1)]).await;
     let markers = ["tier/owners", "backup/owners"].map(|dir| (upgraded.dir.path().join(dir), old.dir.path().join(dir)));
     wait_until("the stores are marked", WAIT_TIMEOUT, async || {
-        if markers.iter().all(|(dir, _)| files(dir, "").len() >= 2) { Ok(()) } else { Err(String::new()) }
+        if markers.iter().all(|(dir, _)| stored_objects(dir).len() >= 2) { Ok(()) } else { Err(String::new()) }
     })
     .await;
     upgraded.cluster.node(1).kill().unwrap();

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::harness::{TestCluster, WAIT_TIMEOUT, files, metric, now, repository, wait_until};
+use crate::harness::{TestCluster, WAIT_TIMEOUT, files, metric, now, repository, stored_objects, wait_until};
 use crate::release::{Release, prepare_node, this_build};
 use crate::{JSON, PUSH};
 
@@ -176,7 +176,8 @@ async fn an_erasure_in_an_upgraded_copy_spares_the_bundles_of_an_original_that_r
     world.run(&["upgrade", "finish", "--node", &node]).await;
     world.end_waits(1).await;
     wait_until("the tier is described", WAIT_TIMEOUT, async || {
-        let is_described = files(tier.path(), "").iter().any(|path| path.parent().unwrap().ends_with("descriptions/0"));
+        let is_described =
+            stored_objects(tier.path()).iter().any(|path| path.parent().unwrap().ends_with("descriptions/0"));
         is_described.then_some(()).ok_or_else(String::new)
     })
     .await;

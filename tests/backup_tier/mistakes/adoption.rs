@@ -161,7 +161,7 @@ async fn after_an_adoption_the_earlier_uploads_of_a_node_also_stay_for_the_last_
     let source = Source::start(1, "0s").await;
     source.wait_until_attachable("40 records").await;
     let (old, marker) =
-        (files(&source.path("tier"), ".blocks").remove(0), files(&source.path("tier/owners"), "").remove(0));
+        (files(&source.path("tier"), ".blocks").remove(0), stored_objects(&source.path("tier/owners")).remove(0));
     fs::write(marker.with_file_name(format!("{:020}-{:016x}-300", now(), 1)), "").unwrap();
     source.change_store(&["adopt", &url(&source.path("tier"))]).await.unwrap();
     source.delete_marked().await;
@@ -260,7 +260,7 @@ async fn a_drill_without_a_grace_period_that_adopts_the_tier_waits_as_long_as_it
         }
         source.change_store(&["adopt", &url(&adopted), "--accept-data-loss"]).await.unwrap();
         let directory = old.ancestors().nth(3).unwrap().file_name().unwrap().to_str().unwrap();
-        let newest = files(&source.path(&format!("tier/owners/{directory}-tier")), "").into_iter().max().unwrap();
+        let newest = stored_objects(&source.path(&format!("tier/owners/{directory}-tier"))).into_iter().max().unwrap();
         assert!(newest.to_str().unwrap().ends_with("-300"), "{}", newest.display());
         source.delete_marked().await;
         let is_held = |request: &DeleteReport| request.waiting.iter().any(|why| why.contains("for up to ten minutes"));
@@ -306,7 +306,7 @@ async fn a_copy_with_a_shorter_grace_period_removes_no_bundle_before_its_origina
 async fn an_idle_cluster_with_a_short_grace_period_keeps_looking_for_the_marker_of_a_copy() {
     let source = Source::start(1, "0s").await;
     source.wait_until_attachable("records").await;
-    let own = files(&source.path("tier/owners"), "").into_iter().min().unwrap();
+    let own = stored_objects(&source.path("tier/owners")).into_iter().min().unwrap();
     fs::copy(&own, own.with_file_name("00000000000000001000-0000000000000001")).unwrap();
     source.wait_for_status("a copy of this cluster has used it").await;
 }
@@ -337,7 +337,7 @@ async fn a_bundle_that_a_copy_empties_behind_recent_records_stays_for_its_origin
     source.wait_until_attachable("120 records").await;
     let (original, objects) = (records_of(&source.world, "api").await, bundles(&source.path("tier")));
     let descriptions =
-        files(&source.path("tier"), "").into_iter().filter(|it| it.to_str().unwrap().contains("/descriptions/0/"));
+        stored_objects(&source.path("tier")).into_iter().filter(|it| it.to_str().unwrap().contains("/descriptions/0/"));
     let descriptions: Vec<_> = descriptions.collect();
     source.restart(|data, settings| keep_copy(data, settings) + "[retention]\nage = '10d'\n").await;
     source.world.end_waits(1).await;

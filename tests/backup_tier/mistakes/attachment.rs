@@ -16,7 +16,7 @@ impl Source {
     async fn wait_for_held_request(&self) {
         let saved = self.path("backups/deletes");
         wait_until("the store's only request is held", WAIT_TIMEOUT, async || {
-            let counts = [files(&saved, ".json").len(), containing(&saved, &i64::MAX.to_string()).len()];
+            let counts = [files(&saved, ".json").len(), objects_containing(&saved, &i64::MAX.to_string()).len()];
             if counts == [1, 1] { Ok(()) } else { Err(format!("{counts:?}")) }
         })
         .await;
@@ -24,7 +24,7 @@ impl Source {
 
     pub(super) async fn wait_for_description(&self, request: &str, is_named: bool) {
         let holds = async || {
-            let found = containing(&self.path("tier"), request);
+            let found = objects_containing(&self.path("tier"), request);
             if found.is_empty() == is_named { Err(format!("{found:?}")) } else { Ok(()) }
         };
         wait_until("the tier describes the change", WAIT_TIMEOUT, holds).await;
@@ -114,7 +114,7 @@ async fn an_attached_tier_is_not_adopted_while_it_is_unmounted_or_unwritable_but
     fs::create_dir(&mount).unwrap();
     source.assert_refused(&["adopt", &url(&mount)], "Mount the right one").await;
     fs::rename(&share, &mount).unwrap();
-    let marker = files(&mount.join("owners"), "").remove(0);
+    let marker = stored_objects(&mount.join("owners")).remove(0);
     let ahead = Marker { sequence: (now() + 365 * DAY).cast_unsigned(), nonce: 1, interval: 0 };
     fs::copy(&marker, marker.with_file_name(ahead.to_string())).unwrap();
     fail_to_adopt_tier(&source).await;

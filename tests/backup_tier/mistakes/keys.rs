@@ -189,7 +189,7 @@ async fn a_repair_writes_nothing_to_a_tier_that_has_lost_its_key_ring() {
     let (mut source, key) = encrypted().await;
     let [tier, backups] = ["tier", "backups"].map(|name| url(&source.path(name)));
     wait_until("a marker is encrypted", WAIT_TIMEOUT, async || {
-        containing(&source.path("tier/owners"), "MPENC").pop().ok_or_else(String::new)
+        objects_containing(&source.path("tier/owners"), "MPENC").pop().ok_or_else(String::new)
     })
     .await;
     let ring = source.path("tier/keyring");

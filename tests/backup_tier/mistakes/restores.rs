@@ -326,7 +326,7 @@ async fn a_restored_cluster_passes_a_delete_on_to_a_store_that_was_down_unless_i
         fs::rename(source.path("backups"), source.path("away")).unwrap();
         let request = source.delete_marked().await;
         wait_until("the other store has the request", WAIT_TIMEOUT, async || {
-            containing(&source.path("other"), &format!("\"is_final\":{is_final}")).pop().ok_or_else(String::new)
+            objects_containing(&source.path("other"), &format!("\"is_final\":{is_final}")).pop().ok_or_else(String::new)
         })
         .await;
         source.world = TestCluster::start(2, "").await;

@@ -102,7 +102,7 @@ async fn a_rolled_back_cluster_changes_no_store_until_it_adopts_it_and_then_keep
     let [tier, mistyped, backups] = ["tier", "teir", "backups"].map(|name| url(&source.path(name)));
     source.assert_refused(&["adopt", &mistyped], "check its spelling").await;
     source.assert_refused(&["adopt", &tier], "records that this cluster lacks").await;
-    let mut descriptions = files(&source.path("tier"), "");
+    let mut descriptions = stored_objects(&source.path("tier"));
     descriptions.retain(|path| path.to_string_lossy().contains("/descriptions/"));
     descriptions.iter().for_each(|path| fs::write(path, "cut short").unwrap());
     source.assert_refused(&["adopt", &tier], "is damaged").await;
@@ -123,7 +123,7 @@ async fn a_rolled_back_cluster_adopts_a_store_only_with_a_decision_on_the_delete
     let request = source.delete_marked().await;
     source.wait_for_saved_requests(1).await;
     let is_published =
-        async || (containing(&source.path("tier"), &request).len() == 1).then_some(()).ok_or_else(String::new);
+        async || (objects_containing(&source.path("tier"), &request).len() == 1).then_some(()).ok_or_else(String::new);
     wait_until("the tier has the request", WAIT_TIMEOUT, is_published).await;
     source.restart(roll_back).await;
     let [tier, backups] = ["tier", "backups"].map(|name| url(&source.path(name)));
