@@ -58,6 +58,13 @@ impl<T: CatalogueValue> Versioned<T> {
     pub fn remove(&self) -> ClusterCommand {
         put::<T>(&self.name, self.version, None)
     }
+
+    /// Returns the command that removes this version of the object and replaces that of `other`, both or neither.
+    pub fn remove_into(&self, other: &Self, value: &T) -> ClusterCommand {
+        let change = |of: &Self, value| ObjectChange { name: of.name.clone(), expects: of.version, value };
+        let changes = vec![change(self, None), change(other, Some(value.encode().into()))];
+        ClusterCommand::PutObjects { kind: T::KIND.to_owned(), changes }
+    }
 }
 
 impl ClusterCommand {

@@ -216,15 +216,15 @@ impl AlertSettings {
         self.open_to(tenant).filter(|receiver| receiver.kind == ReceiverKind::RemoteWrite)
     }
 
-    /// Returns the receivers of a rule that names these. A name that is not configured stays, so that its notifications wait for it.
+    pub fn receiver<'a>(&'a self, tenant: &'a str, name: &str) -> Option<&'a ReceiverSettings> {
+        self.receivers_of(tenant).find(|receiver| receiver.name.as_str() == name)
+    }
+
+    /// Returns the receivers of a rule that names these. A name that is not configured stays, so that its notifications wait for it. If
+    /// none is configured, the default receivers are added.
     pub fn selected<'a>(&'a self, tenant: &'a str, named: &'a [String]) -> Vec<&'a str> {
-        if named.is_empty() {
-            self.receivers_of(tenant)
-                .filter(|receiver| receiver.default)
-                .map(|receiver| receiver.name.as_str())
-                .collect()
-        } else {
-            named.iter().map(String::as_str).collect()
-        }
+        let uses_default = named.iter().all(|name| self.receiver(tenant, name).is_none());
+        let default = self.receivers_of(tenant).filter(|receiver| uses_default && receiver.default);
+        named.iter().map(String::as_str).chain(default.map(|receiver| receiver.name.as_str())).collect()
     }
 }

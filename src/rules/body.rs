@@ -40,7 +40,7 @@ impl BodyTemplate {
         };
         let template = AlertTemplate::new(text).map_err(|error| error.to_string())?;
         let this = Self { template, escape, is_json: kind.ends_with("json") };
-        crate::payload::example(&this).map(|_| this)
+        crate::payload::try_examples(&this).map(|()| this)
     }
 
     pub(crate) fn render(&self, document: Value) -> Result<Vec<u8>, String> {

@@ -4,7 +4,7 @@
 //! The node that stores a group decides this once, and puts the result into the rule's origin, so every evaluator does the same.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use millpond_base::limits;
 use millpond_base::time::nanos;
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::rule::Rule;
+use crate::silence::Silence;
 use crate::spec::RuleSpec;
 use crate::state::RuleState;
 use crate::stored::{self, OwnedGroup, RuleOrigin, StoredGroup, serialize};
@@ -31,6 +32,14 @@ impl Lineage {
     }
 }
 
+/// Names a rule whose alerts a new one takes over if that rule is deleted in time. The new rule is not evaluated meanwhile, so that the
+/// alerts never belong to both.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Handover {
+    pub id: String,
+    pub until: i64,
+}
+
 /// Hashes by which a successor recognizes a rule. Several may have one query, such as a pager and a daily digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Likeness {
@@ -39,6 +48,8 @@ pub struct Likeness {
     /// Of all that decides when it notifies whom.
     settings: u64,
     name: u64,
+    /// Of the name and the labels, with the tenant and the selector. Rules that share it can have the same alerts.
+    pub alerts: u64,
 }
 
 impl Likeness {
@@ -47,7 +58,9 @@ impl Likeness {
         let settings = (of_group, rule.pending_for, &rule.by, &rule.labels, &rule.receivers);
         let query = String::from_iter(rule.compact_query());
         let [query, settings] = [serialize(&(tenant, selector, query)), serialize(&settings)].map(|it| xxh3_64(&it));
-        Self { query, settings, name: xxh3_64(rule.name.as_bytes()) }
+        let labels = BTreeMap::from_iter(group.labels.iter().chain(&rule.labels));
+        let alerts = xxh3_64(&serialize(&(tenant, selector, &rule.name, labels, rule.is_recording)));
+        Self { query, settings, name: xxh3_64(rule.name.as_bytes()), alerts }
     }
 }
 
@@ -63,6 +76,9 @@ pub struct Predecessor {
     offsets: Option<Vec<u64>>,
     /// When it did.
     notified_at: Option<i64>,
+    silence: Option<Silence>,
+    /// Its id, if it is a metric rule with alerts.
+    active: Option<String>,
     /// When this was noted.
     at: i64,
 }
@@ -85,6 +101,8 @@ impl Predecessor {
             lineage: Lineage { first, ..origin.lineage() },
             offsets: state.and_then(|state| state.offsets.clone()).or_else(|| origin.offsets.clone()),
             notified_at: state.filter(|_| rule.is_match_rule()).map(|state| state.notified_at),
+            silence: origin.silence,
+            active: state.filter(|state| state.is_active()).map(|_| origin.id.clone()),
             at: now,
         }
     }
@@ -200,6 +218,16 @@ impl Predecessors {
         let best = candidates.iter().map(rank).min();
         candidates.into_iter().filter(|it| Some(rank(it)) == best).map(|(it, _)| it).collect()
     }
+
+    /// Returns the handover of the alerts that a new metric rule would otherwise raise anew. A rule with its query alerts in its place
+    /// meanwhile, so it can wait longer for that.
+    fn handover(&self, new: Likeness, now: i64) -> Option<Handover> {
+        let all = self.earlier.iter().filter(|it| it.is_recent(now)).chain(&self.removed).chain(&self.others);
+        let namesakes = all.filter(|it| it.likeness.alerts == new.alerts);
+        let best = namesakes.min_by_key(|it| (it.likeness.query != new.query, it.active.is_none()))?;
+        let wait = if best.likeness.query == new.query { limits::RULE_MOVE_WITHIN } else { limits::RULE_HANDOVER_WAIT };
+        Some(Handover { id: best.active.clone()?, until: now + nanos(wait) })
+    }
 }
 
 impl StoredGroup {
@@ -219,6 +247,9 @@ impl StoredGroup {
                     predecessor.leave_to(origin);
                 }
                 origin.succeeds = if let [only] = moved[..] { Some(only.id) } else { None };
+                origin.handover = predecessors.handover(likeness, origin.since).filter(|_| is_metric);
+                let namesakes = moved.iter().filter(|it| it.likeness.name == likeness.name);
+                origin.silence = origin.silence.or(namesakes.filter_map(|it| it.silence).max_by_key(|it| it.until));
                 let same =
                     removed.iter().position(|(it, _)| rule.is_recording && it.is_recording && it.name == rule.name);
                 let Some((_, replaced)) = same.map(|at| removed.remove(at)) else { continue };

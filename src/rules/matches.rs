@@ -78,6 +78,11 @@ impl MatchBatch {
         self.groups.is_empty()
     }
 
+    /// Returns true if it has a record with a timestamp before `time`.
+    pub fn begins_before(&self, time: i64) -> bool {
+        self.groups.values().any(|group| group.earliest < time)
+    }
+
     pub fn label_bytes(&self) -> usize {
         self.groups.keys().map(label_bytes).sum()
     }

@@ -95,12 +95,14 @@ impl Message {
         alerts.extend(unchanged);
         // Alertmanager would take an alert that is no longer repeated for resolved.
         let silence = state.rule.silence.filter(|it| kind != ReceiverKind::Alertmanager && it.covers(through));
-        if let Some(silence) = silence {
+        let last_told =
+            state.former.iter().find(|(name, _)| matches!(receiver, Destination::Receiver(it) if it == *name));
+        let taken_off = last_told.map(|(_, at)| at + 1).filter(|from| *from <= through);
+        if let Some(from) = silence.map(|silence| silence.from).into_iter().chain(taken_off).min() {
             // A receiver would keep an incident open that it had learned of before.
             // It would close one that goes on, unless it also gets the other alerts that it knows.
             alerts.retain(|(alert, status)| {
-                matches!(status, AlertStatus::Resolved { .. } | AlertStatus::Unchanged)
-                    && alert.fired_at < Some(silence.from)
+                matches!(status, AlertStatus::Resolved { .. } | AlertStatus::Unchanged) && alert.fired_at < Some(from)
             });
             if alerts.iter().all(|(_, status)| *status == AlertStatus::Unchanged) {
                 alerts.clear();

@@ -56,6 +56,16 @@ pub enum Form {
     Shortest,
 }
 
+impl Form {
+    pub fn shorter(self) -> Option<Self> {
+        match self {
+            Self::Full => Some(Self::Short),
+            Self::Short => Some(Self::Shortest),
+            Self::Shortest => None,
+        }
+    }
+}
+
 /// An alert as receivers see it.
 #[derive(Clone, Debug)]
 pub struct ExpandedAlert {
@@ -74,6 +84,8 @@ pub struct ExpandedAlert {
 #[derive(Clone, Copy, Debug)]
 pub struct Payload<'a> {
     pub identity: &'a RuleIdentity,
+    /// See [`RuleState::key`](crate::state::RuleState::key).
+    pub key: &'a str,
     /// `None` if the rule was deleted.
     pub rule: Option<&'a Rule>,
     pub external: &'a External,
@@ -92,15 +104,23 @@ pub(crate) fn with_external_labels(own: &LabelMap, tenant: &str, external: &Exte
     labels
 }
 
-/// Renders a template for a made-up alert, so that its mistakes show before the first real one.
-pub(crate) fn example(template: &BodyTemplate) -> Result<Vec<u8>, String> {
+/// Renders a template for made-up alerts, so that its mistakes show before the first real one.
+pub(crate) fn try_examples(template: &BodyTemplate) -> Result<(), String> {
     let [id, tenant, namespace, group, name] = ["example"; 5].map(str::to_owned);
     let (selector, receivers, silence, is_recording) = Default::default();
     let identity = &RuleIdentity { id, tenant, namespace, group, name, selector, receivers, silence, is_recording };
     let external = &External::default();
-    let payload = Payload { identity, rule: None, external, receiver: "", alerts: 1, now: 0, form: Form::Full };
+    let (key, receiver, form) = ("example", "example", Form::Full);
+    let payload = Payload { identity, key, rule: None, external, receiver, alerts: 1, now: 0, form };
     let lines = SampleLines::Found(vec![(0, "a line".to_owned())]);
-    payload.templated(template, &[payload.expand(&Alert::default(), AlertStatus::New, &lines)])
+    let [firing, resolved] = [AlertStatus::New, AlertStatus::Resolved { at: 0 }]
+        .map(|status| payload.expand(&payload.blank(), status, &lines));
+    let alerts = [firing.clone(), firing, resolved.clone(), resolved];
+    [("a firing alert", &alerts[..1]), ("a resolved alert", &alerts[3..]), ("several alerts", &alerts)]
+        .into_iter()
+        .try_for_each(|(what, alerts)| {
+            payload.templated(template, alerts).map(drop).map_err(|why| format!("for {what}, {why}"))
+        })
 }
 
 fn time(nanos: i64) -> String {
@@ -130,6 +150,11 @@ fn fit(annotations: &mut LabelMap, bytes: usize) {
 fn capitalized(object: Value) -> Value {
     let Value::Object(members) = object else { return object };
     members.into_iter().map(|(name, value)| (name[..1].to_uppercase() + &name[1..], value)).collect()
+}
+
+/// Returns the alert that stands for the whole rule. It is resolved only if all are.
+fn leading(alerts: &[ExpandedAlert]) -> Option<&ExpandedAlert> {
+    alerts.iter().find(|alert| alert.resolved_at().is_none()).or(alerts.first())
 }
 
 impl ExpandedAlert {
@@ -212,13 +237,25 @@ impl Payload<'_> {
             text.extend(["[", &alert.title(), "] ", self.details(alert).trim(), "\n\n"]);
         }
         text.extend((alerts.len() > shown).then(|| format!("and {} more", alerts.len() - shown)));
-        // The title stands for the whole rule, so it says that one of several alerts is resolved only if all are.
-        let first = alerts.iter().find(|alert| alert.resolved_at().is_none()).or(alerts.first());
-        document["Title"] =
-            format!("[{}] {}", first.map(ExpandedAlert::title).unwrap_or_default(), self.identity.name).into();
+        let title = leading(alerts).map(ExpandedAlert::title).unwrap_or_default();
+        document["Title"] = format!("[{title}] {}", self.identity.name).into();
         document["Text"] = text.trim_end().into();
         document["Link"] = if let [alert] = alerts { self.short_link(alert) } else { self.overview() }.into();
         template.render(document)
+    }
+
+    /// Returns the alert that takes the place of those for which a template has failed, so that the receiver is still notified.
+    pub fn stand_in(&self, alerts: &[ExpandedAlert], why: &str) -> ExpandedAlert {
+        let (status, starts_at) = leading(alerts).map_or((AlertStatus::New, self.now), |it| (it.status, it.starts_at));
+        let count = alerts.len();
+        let summary = format!("The receiver's template failed for this notification (alerts: {count}): {why}");
+        let annotations = LabelMap::from([("summary".to_owned(), summary), (LINK.to_owned(), self.overview())]);
+        let blank = Payload { rule: None, ..*self }.expand(&self.blank(), status, &SampleLines::Found(Vec::new()));
+        ExpandedAlert { annotations, starts_at, ..blank }
+    }
+
+    fn blank(&self) -> Alert {
+        Alert { labels: [(ALERT_NAME_LABEL.to_owned(), self.identity.name.clone())].into(), ..Alert::default() }
     }
 
     fn alertmanager(&self, alert: &ExpandedAlert, silences: &[AlertmanagerSilence]) -> Value {
@@ -271,7 +308,7 @@ impl Payload<'_> {
             "version": "4",
             "status": status(alerts.iter().any(|alert| alert.resolved_at().is_none())),
             "receiver": self.receiver,
-            "groupKey": format!("{}:{}", self.identity.id, Labels::new(group.clone())),
+            "groupKey": format!("{}:{}", self.key, Labels::new(group.clone())),
             "groupLabels": group,
             "commonLabels": common(|alert| &alert.labels),
             "commonAnnotations": common(|alert| &alert.annotations),

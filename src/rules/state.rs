@@ -3,7 +3,7 @@
 //! An evaluation stores its transitions and their notification in one change, and only stored notifications are sent. A later change marks
 //! each as delivered. A failover therefore loses nothing, and repeats at most the request that was in flight.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use millpond_base::limits;
@@ -34,6 +34,15 @@ pub struct Notification {
     /// Those of one evaluation. A reminder may have none.
     pub transitions: Vec<Transition>,
     pub owed: BTreeSet<Destination>,
+    /// The other destinations of its matches, which must not get them again if they are passed on.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub served: BTreeSet<Destination>,
+}
+
+impl Notification {
+    fn has_matches(&self) -> bool {
+        self.transitions.iter().any(|transition| transition.change == Change::Matched)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -52,6 +61,12 @@ pub struct RuleState {
     /// Who those were. Older builds do not store it, so all receivers are reminded once after an upgrade.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notified: Vec<String>,
+    /// The receivers that the rule no longer has, with the time of their last notification. They learn when the alerts of that time resolve.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub former: BTreeMap<String, i64>,
+    /// The id of the first rule that had this state, if that was another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_id: Option<String>,
     /// Oldest first.
     pub outbox: Vec<Notification>,
 }
@@ -92,8 +107,32 @@ impl RuleState {
             offsets: None,
             notified_at: 0,
             notified: Vec::new(),
+            former: BTreeMap::new(),
+            first_id: None,
             outbox: Vec::new(),
         }
+    }
+
+    /// Returns the id by which destinations know the rule's notifications.
+    pub fn key(&self) -> &str {
+        self.first_id.as_ref().unwrap_or(&self.rule.id)
+    }
+
+    /// Returns true if a metric rule's query has alerts that are pending or fire.
+    pub fn is_active(&self) -> bool {
+        self.alerts.iter().any(|alert| alert.matched.is_none() && !alert.is_failure())
+    }
+
+    /// Returns the state with which `heir` goes on in the place of this rule, unless it has alerts or notifications of its own.
+    pub fn moved_to(&self, heir: &Self) -> Option<Self> {
+        (heir.alerts.is_empty() && heir.outbox.is_empty()).then(|| Self {
+            rule: heir.rule.clone(),
+            generation: self.generation.max(heir.generation) + 1,
+            first_id: Some(self.key().to_owned()),
+            // Receivers may not know the alerts that a silence has kept from them.
+            notified_at: if self.rule.silence == heir.rule.silence { self.notified_at } else { 0 },
+            ..self.clone()
+        })
     }
 
     /// Returns the time from which a rule goes on. A match rule's offsets may be those of a predecessor.
@@ -146,6 +185,12 @@ impl RuleState {
         if self.generation == previous || is_reminder {
             self.enqueue(at, &[], is_reminder, receivers);
         }
+        let mut former = std::mem::take(&mut self.former);
+        former.retain(|name, at| {
+            self.firing().any(|alert| alert.fired_at <= Some(*at))
+                || self.owed_to(&Destination::Receiver(name.clone())).next().is_some()
+        });
+        self.former = former;
         let excess = self.outbox.len().saturating_sub(limits::NOTIFICATIONS_WAITING_MAX);
         let mut dropped: Vec<_> = self.outbox.drain(..excess).collect();
         while !stored::fits_in(self, room.min(limits::CATALOGUE_OBJECT_BYTES_RAISED_MAX)) {
@@ -162,13 +207,48 @@ impl RuleState {
         self.generation += 1;
         let mut owed = BTreeSet::new();
         if is_reminder || transitions.iter().any(|transition| transition.change.is_notified()) {
-            owed.extend(receivers.iter().map(|name| Destination::Receiver((*name).to_owned())));
-            (self.notified_at, self.notified) = (at, receivers.iter().map(|name| (*name).to_owned()).collect());
+            let last = std::mem::replace(&mut self.notified_at, at);
+            let notified = std::mem::replace(&mut self.notified, receivers.iter().map(|&name| name.into()).collect());
+            self.former.extend(notified.into_iter().map(|name| (name, last)));
+            self.former.retain(|name, _| !self.notified.contains(name));
+            let resolved = transitions.iter().filter(|transition| transition.change == Change::Resolved);
+            let oldest = resolved.filter_map(|transition| transition.alert.fired_at).min();
+            let knowing = self.former.iter().filter(|(_, last)| oldest.is_some_and(|fired_at| fired_at <= **last));
+            owed.extend(knowing.map(|(name, _)| name).chain(&self.notified).cloned().map(Destination::Receiver));
         }
         owed.extend((!transitions.is_empty()).then_some(Destination::History));
         if !owed.is_empty() {
-            self.outbox.push(Notification { sequence: self.generation, at, transitions: transitions.to_vec(), owed });
+            let (sequence, transitions) = (self.generation, transitions.to_vec());
+            self.outbox.push(Notification { sequence, at, transitions, owed, served: BTreeSet::new() });
         }
+    }
+
+    /// Forgets that receivers know the rule's alerts, unless they are to be told when those resolve.
+    pub fn retain_receivers(&mut self, is_kept: impl Fn(&str) -> bool) {
+        self.notified.retain(|name| is_kept(name));
+        self.former.retain(|name, _| is_kept(name));
+    }
+
+    /// Gives the matches that wait for `from` to those of `receivers` that would not get them otherwise. Returns true if there were any.
+    ///
+    /// They become new notifications, because a receiver acknowledges all earlier ones with each.
+    pub fn pass_on(&mut self, from: &Destination, receivers: &[&str]) -> bool {
+        let mut passed = Vec::new();
+        for old in self.outbox.iter_mut().filter(|it| it.owed.contains(from) && it.has_matches()) {
+            let served = &old.served | &old.owed;
+            let receivers = receivers.iter().map(|&name| Destination::Receiver(name.into()));
+            let owed = BTreeSet::from_iter(receivers.filter(|receiver| !served.contains(receiver)));
+            if !owed.is_empty() {
+                self.generation += 1;
+                old.owed.remove(from);
+                old.served.extend(owed.iter().cloned());
+                passed.push(Notification { sequence: self.generation, owed, served, ..old.clone() });
+            }
+        }
+        let is_changed = !passed.is_empty();
+        self.outbox.retain(|notification| !notification.owed.is_empty());
+        self.outbox.extend(passed);
+        is_changed
     }
 
     /// Returns the evaluation that ends the alerts of a deleted rule.
@@ -221,7 +301,9 @@ impl RuleState {
     /// Records that a destination needs no notification up to `sequence` any more.
     pub fn acknowledge(&mut self, destination: &Destination, sequence: u64) {
         for notification in self.outbox.iter_mut().filter(|notification| notification.sequence <= sequence) {
-            notification.owed.remove(destination);
+            if notification.owed.remove(destination) && notification.has_matches() {
+                notification.served.insert(destination.clone());
+            }
         }
         self.outbox.retain(|notification| !notification.owed.is_empty());
     }

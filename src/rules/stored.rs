@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use crate::lineage::Lineage;
+use crate::lineage::{Handover, Lineage};
 use crate::silence::Silence;
 use crate::spec::{GroupSpec, RuleSpec};
 
@@ -53,6 +53,8 @@ pub struct RuleOrigin {
     /// A hash of the id of the one whose place it has taken, so that no third rule makes up for the same time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub succeeds: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover: Option<Handover>,
 }
 
 impl RuleOrigin {
@@ -213,6 +215,7 @@ impl StoredGroup {
                     first_offset: None,
                     inherited: None,
                     succeeds: None,
+                    handover: None,
                 }
             })
         });

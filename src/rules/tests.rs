@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::LabelMap;
 use crate::alerts::with_overflow;
-use crate::alerts::{Alert, Change, EvaluationError, advance, value_text};
+use crate::alerts::{Alert, Change, EvaluationError, Transition, advance, value_text};
 use crate::body::BodyTemplate;
 use crate::file::{parse_file, parse_group};
 use crate::lineage::{Predecessor, Predecessors, RemovedRules};
@@ -146,6 +146,67 @@ fn a_template_escapes_for_its_content_type_and_must_give_json_by_default() {
         assert_eq!(render("{{ .Text }}", Some(kind)).unwrap(), expected.as_bytes());
     }
     assert!(render(r#"{"text": {{ .Text }}}"#, None).unwrap_err().contains("not JSON"));
+}
+
+#[test]
+fn a_template_is_refused_if_it_fails_for_any_kind_of_notification_or_misspells_a_field() {
+    for (text, why) in [
+        ("[{{ range .Alerts }}{}{{ end }}]", "for several alerts"),
+        (r#"{{ if eq .Status "firing" }}1{{ else }}one{{ end }}"#, "for a resolved alert"),
+        (r#""{{ .Txt }}""#, r#"no field "Txt""#),
+        (r#""{{ range .Alerts }}{{ .Label.pod }}{{ end }}""#, r#"no field "Label""#),
+        (r#""{{ range .CommonLabels.SortedPairs }}{{ end }}""#, r#"no field "SortedPairs""#),
+    ] {
+        let error = BodyTemplate::new(text, None).unwrap_err();
+        assert!(error.contains(why), "{text}: {error}");
+    }
+    BodyTemplate::new(r#""{{ .CommonLabels.Team }}""#, None).unwrap();
+}
+
+#[test]
+fn a_receiver_that_is_taken_off_a_rule_learns_only_the_end_of_the_alerts_that_it_knows() {
+    let (rule, ops) = (rule("expr: vector(1)"), Destination::Receiver("ops".into()));
+    let mut state = RuleState::new(rule.identity.clone());
+    evaluate(&mut state, &rule, 1, &["a", "b"]);
+    let (a, b) = (|status| ("a".to_owned(), status), |status| ("b".to_owned(), status));
+    let end = |minute| AlertStatus::Resolved { at: minute * MINUTE };
+    for (minute, apps, expected) in [
+        (2, &["a", "b", "c"][..], vec![]),
+        (3, &["b", "c", "d"], vec![a(end(3)), b(AlertStatus::Unchanged)]),
+        (4, &["b", "d"], vec![]),
+        (5, &["d"], vec![b(end(5))]),
+        (6, &[], vec![]),
+    ] {
+        state.acknowledge(&ops, u64::MAX);
+        let (mut alerts, at) = (state.alerts.clone(), minute * MINUTE);
+        let transitions = advance(&mut alerts, &rule, at, samples(apps), &External::default()).unwrap();
+        state.record(Evaluated { at, alerts, offsets: None, transitions }, &["new"], usize::MAX).unwrap();
+        assert_eq!(statuses(&state, ReceiverKind::Webhook), expected, "{minute}");
+    }
+    assert!(state.former.is_empty());
+}
+
+#[test]
+fn waiting_matches_are_passed_on_once_and_only_to_receivers_that_lack_them() {
+    let mut state = RuleState::new(rule("search: panic").identity);
+    let transitions = vec![Transition { at: 1, change: Change::Matched, alert: Alert::default() }];
+    state.record(Evaluated { at: 1, transitions, ..Evaluated::default() }, &["a", "b", "kept"], usize::MAX).unwrap();
+    let [a, b, kept, new] = ["a", "b", "kept", "new"].map(|name| Destination::Receiver(name.into()));
+    state.acknowledge(&kept, 1);
+    assert!(!state.pass_on(&a, &["kept"]) && state.pass_on(&a, &["kept", "new"]));
+    state.acknowledge(&new, 1);
+    assert!(!state.pass_on(&b, &["kept", "new"]));
+    assert_eq!([a, b, kept, new].map(|it| state.owed_to(&it).count()), [0, 1, 0, 1]);
+}
+
+#[test]
+fn the_alerts_of_a_silenced_rule_are_announced_by_an_heir_without_the_silence() {
+    let rule = rule("expr: vector(1)");
+    let (mut state, heir) = (RuleState::new(rule.identity.clone()), RuleState::new(rule.identity.clone()));
+    state.rule.silence = Some(Silence { from: 0, until: 2_000 * MINUTE });
+    evaluate(&mut state, &rule, 1_000, &["a"]);
+    assert!(state.moved_to(&heir).unwrap().needs_reminder(1_001 * MINUTE));
+    assert_eq!(state.moved_to(&state), None);
 }
 
 #[test]
@@ -358,6 +419,7 @@ fn log_text_stays_text_and_a_rule_cannot_pose_as_another_tenant() {
         (External { url: "http://m".into(), labels: LabelMap::new() }, "```<!channel> {{ $value }} \"&");
     let payload = Payload {
         identity: &rule.identity,
+        key: &rule.identity.id,
         rule: Some(&rule),
         external: &external,
         receiver: "ops",
@@ -393,6 +455,7 @@ fn a_slack_message_stays_below_slacks_limit_and_counts_the_alerts_that_it_leaves
     let (rule, external) = (rule("expr: vector(1)"), External::default());
     let payload = Payload {
         identity: &rule.identity,
+        key: &rule.identity.id,
         rule: Some(&rule),
         external: &external,
         receiver: "ops",
@@ -414,6 +477,7 @@ fn the_alerts_of_a_notification_share_a_size_and_keep_their_short_annotations() 
     let external = External::default();
     let payload = Payload {
         identity: &rule.identity,
+        key: &rule.identity.id,
         rule: Some(&rule),
         external: &external,
         receiver: "ops",

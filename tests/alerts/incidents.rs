@@ -204,12 +204,19 @@ async fn a_silenced_rule_reports_only_the_end_of_earlier_alerts_and_afterwards_t
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_receiver_of_a_rule_learns_of_its_firing_alert() {
+async fn a_new_receiver_of_a_rule_learns_of_its_firing_alert_and_the_former_one_of_its_end() {
     let receivers = Receivers::start().await;
     let world = single_node(&(receivers.table("old", "webhook") + &receivers.table("new", "webhook"))).await;
+    let mut rule = failure_rule("Down", "db");
+    log(&world, 1, "db", "failed").await;
     for name in ["old", "new"] {
-        world.put_group(1, &group("g", &[json!({"alert": "Down", "expr": "vector(1)", "receivers": [name]})])).await;
+        rule["receivers"] = json!([name]);
+        world.put_group(1, &group("g", &[rule.clone()])).await;
         receivers.wait_for_text(name, "Down").await;
+    }
+    log(&world, 1, "db", "recovered").await;
+    for name in ["old", "new"] {
+        receivers.wait_for(name, |all| statuses(all, "Down") == ["firing", "resolved"]).await;
     }
 }
 
@@ -262,4 +269,33 @@ async fn after_an_outage_a_rule_does_not_overtake_the_one_that_records_its_sampl
     world.start_node(1).await;
     receivers.wait_for_text("hook", "Spike").await;
     receivers.wait_for_text("hook", "Earlier").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rule_that_moves_keeps_its_alert_its_incident_and_its_silence() {
+    let receivers = Receivers::start().await;
+    let world = single_node(&receivers.table("hook", "webhook")).await;
+    let (node, mut rule) = (world.url(1), failure_rule("Failed", "db"));
+    let delete = async |name| {
+        assert_eq!(world.exchange(1, Method::DELETE, &format!("{RULER_PATH}/tests/{name}"), "").await.0, 202);
+    };
+    log(&world, 1, "db", "failed").await;
+    world.put_group(1, &group("first", &[rule.clone()])).await;
+    receivers.wait_for_text("hook", "Failed").await;
+    // An alert that began anew would stay pending.
+    rule["for"] = "1h".into();
+    rule["expr"] = format!("({}) > 0", rule["expr"].as_str().unwrap()).into();
+    world.put_group(1, &group("second", &[rule.clone()])).await;
+    delete("first").await;
+    world.wait_for_state(1, "Failed", AlertState::Firing).await;
+    world.run(&["rules", "silence", "tests", "second", "Failed", "--for", "1h", "--node", &node]).await;
+    delete("second").await;
+    world.put_group(1, &group("third", &[rule])).await;
+    assert!(world.wait_for_state(1, "Failed", AlertState::Firing).await.silenced_until.is_some());
+
+    log(&world, 1, "db", "recovered").await;
+    let requests = receivers.wait_for("hook", |all| all.len() > 1).await;
+    assert_eq!(statuses(&requests, "Failed"), ["firing", "resolved"]);
+    assert_eq!(requests[0].body["groupKey"], requests[1].body["groupKey"]);
+    assert_eq!(world.wait_for_history(1, "Failed", "resolved").await, ["firing", "resolved"]);
 }

@@ -177,3 +177,15 @@ async fn a_match_has_a_batch_label_for_alertmanager_if_another_rule_has_its_name
     put("abort").await;
     assert!(has_label("abort").await);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_silence_does_not_swallow_the_matches_that_were_collected_before_it() {
+    let receivers = Receivers::start().await;
+    let world = single_node(&receivers.table("hook", "webhook")).await;
+    world.put_group(1, &json!({"name": "g", "interval": "1h", "rules": [{"alert": "Panic", "search": "panic"}]})).await;
+    push(&world, &[("db", 0, "panic 1")]).await;
+    receivers.wait_for_text("hook", "panic 1").await;
+    push(&world, &[("db", 0, "panic 2")]).await;
+    world.run(&["rules", "silence", "tests", "g", "Panic", "--for", "2h", "--node", &world.url(1)]).await;
+    receivers.wait_for("hook", |all| notified(all, "Panic") == ["db: panic 1", "db: panic 2"]).await;
+}

@@ -51,3 +51,47 @@ async fn a_notification_that_is_too_long_is_sent_again_in_a_shorter_form() {
     assert!(receivers.wait_for_text("chat", "Errors").await.contains("9 more"));
     assert_eq!(receivers.requests("chat").len(), 3);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_template_that_fails_for_some_alerts_sends_its_error_and_holds_up_no_others() {
+    let receivers = Receivers::start().await;
+    let body = r#"body = '{"text": "{{ .Text }}", "shards": [0{{ range .Alerts }}{{ with .Labels.shard }}, {{ . }}{{ end }}{{ end }}]}'"#;
+    let world = single_node(&(receivers.table("hook", "webhook") + body)).await;
+    world.put_group(1, &group("g", &[json!({"alert": "Panic", "search": "panic", "by": ["shard"]})])).await;
+    world.store(1, r#"{shard="one"}"#, &["panic".to_owned()]).await;
+    assert!(receivers.wait_for_text("hook", "template failed").await.contains("not JSON"));
+    world.store(1, r#"{shard="2"}"#, &["panic".to_owned()]).await;
+    receivers.wait_for_text("hook", "[0,2]").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_corrected_receiver_gets_the_whole_notification_that_it_had_refused() {
+    let receivers = Receivers::start().await;
+    receivers.set_reply("hook", Reply::Body(r#"{"code":1}"#));
+    let mut world = single_node(&(receivers.table("hook", "webhook") + "error_key = 'code'")).await;
+    log(&world, 1, "db", "write failed").await;
+    world.put_group(1, &group("db", &[failure_rule("Failed", "db")])).await;
+    receivers.wait_for("hook", |all| all.iter().any(|request| !request.contains("write failed"))).await;
+    world.cluster.set_cluster_settings(&receivers.table("hook", "webhook").replace("/hook", "/moved")).unwrap();
+    world.run(&["config", "reload", "--node", &world.url(1)]).await;
+    assert!(receivers.wait_for_text("moved", "Failed").await.contains("write failed"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_default_receiver_takes_the_place_of_one_that_is_removed() {
+    let receivers = Receivers::start().await;
+    receivers.set_reply("old", Reply::Status(503));
+    let mut world = single_node(&receivers.table("old", "webhook")).await;
+    let mut named = failure_rule("Failed", "db");
+    named["receivers"] = json!(["old"]);
+    world.put_group(1, &group("g", &[named, json!({"alert": "Panic", "search": "panic"})])).await;
+    log(&world, 1, "db", "panic").await;
+    receivers.wait_for("old", |all| !all.is_empty()).await;
+    world.cluster.set_cluster_settings(&receivers.table("new", "webhook")).unwrap();
+    let reload = world.command(&["config", "reload", "--node", &world.url(1)]).await;
+    assert!(reload.status.success() && format!("{reload:?}").contains("not configured (old)"), "{reload:?}");
+    assert!(world.get(1, RULES_PATH).await.text().contains("not configured (old)"));
+    receivers.wait_for_text("new", "Panic").await;
+    log(&world, 1, "db", "failed").await;
+    receivers.wait_for_text("new", "Failed").await;
+}

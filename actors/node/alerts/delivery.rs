@@ -50,6 +50,8 @@ struct Delivery {
     /// Set if the last request has failed.
     retry: Option<Retry>,
     form: Form,
+    /// The receiver's settings in the last attempt. With others, it may accept a longer form.
+    settings: Option<ReceiverSettings>,
     /// The number of responses with an error code that the current notification has had.
     error_codes: u32,
 }
@@ -73,8 +75,8 @@ impl Retry {
 
 /// Runs until the evaluator stops it. `changed` is notified when the rule's state changes.
 pub(super) async fn run(term: Arc<Term>, id: String, destination: Destination, changed: Arc<Notify>) {
-    let (retry, form, error_codes) = Default::default();
-    let mut delivery = Delivery { term, id, destination, resend_at: Instant::now(), retry, form, error_codes };
+    let (resend_at, (retry, form, settings, error_codes)) = (Instant::now(), Default::default());
+    let mut delivery = Delivery { term, id, destination, resend_at, retry, form, settings, error_codes };
     let mut pause = RetryPause::default();
     loop {
         match delivery.step().await {
@@ -121,6 +123,7 @@ impl Delivery {
         match outcome {
             Err(failure) if failure.is_transient() && !mutant!(DeliveryMarkedEarly) => {
                 self.term.metrics().notified(name, "failed", 1);
+                self.pass_on(&rule).await?;
                 self.drop_expired(&rule).await?;
                 return Err(failure);
             }
@@ -140,6 +143,21 @@ impl Delivery {
         while self.term.acknowledge(rule, &self.destination, sequence).await.is_err() {
             sleep(pause.next()).await;
         }
+    }
+
+    /// Gives the matches of a receiver that fails and has been replaced to the rule's present ones. Those learn of firing alerts anyway.
+    async fn pass_on(&self, stored: &RuleIdentity) -> Result<(), RuleFailure> {
+        let Destination::Receiver(name) = &self.destination else { return Ok(()) };
+        let (table, config) =
+            (self.term.alerts.table(&self.term.catalogue()).await?, self.term.alerts.context.config());
+        let (rule, settings) =
+            (table.rules.get(&self.id).map_or(stored, |rule| &rule.identity), &config.cluster.alerts);
+        let mut receivers = settings.selected(&rule.tenant, &rule.receivers);
+        receivers.retain(|name| settings.receiver(&rule.tenant, name).is_some());
+        if receivers.contains(&name.as_str()) {
+            return Ok(());
+        }
+        self.term.pass_on(rule, &self.destination, &receivers).await
     }
 
     async fn drop_expired(&self, rule: &RuleIdentity) -> Result<(), RuleFailure> {
@@ -163,7 +181,8 @@ impl Delivery {
 
     async fn store_history(&self, tenant: &str) -> Result<Option<Attempt>, RuleFailure> {
         let (alerts, _slot) = (&self.term.alerts, self.term.history_slots.acquire(tenant).await);
-        let Some(RuleState { rule, outbox, .. }) = self.state()? else { return Ok(None) };
+        let Some(state) = self.state()? else { return Ok(None) };
+        let (key, RuleState { rule, outbox, .. }) = (state.key().to_owned(), state);
         let owed = outbox.into_iter().find(|notification| notification.owed.contains(&self.destination));
         let Some(Notification { sequence, transitions, .. }) = owed else { return Ok(None) };
         let store = async {
@@ -175,18 +194,19 @@ impl Delivery {
             else {
                 return Ok(());
             };
-            alerts.store_records(tenant, &deletes, format!("history-{}-{sequence}", self.id), body).await
+            alerts.store_records(tenant, &deletes, format!("history-{key}-{sequence}"), body).await
         };
         Ok(Some(Attempt { sequence: Some(sequence), outcome: store.await.map(|()| Done::Sent) }))
     }
 
     async fn notify(&mut self, name: &str, tenant: &str) -> Result<Option<Attempt>, RuleFailure> {
         let config = self.term.alerts.context.config();
-        let Some(receiver) = config.cluster.alerts.receivers_of(tenant).find(|receiver| receiver.name.as_str() == name)
-        else {
-            let why = "it is not configured for this tenant on the evaluator's node".to_owned();
-            return Ok(Some(Attempt { sequence: None, outcome: Err(RuleFailure::Transient(why)) }));
+        let Some(receiver) = config.cluster.alerts.receiver(tenant, name) else {
+            return Ok(Some(Attempt { sequence: None, outcome: Err(self.on_error(&SendError::NotConfigured)) }));
         };
+        if self.settings.as_ref() != Some(receiver) {
+            (self.settings, self.form, self.error_codes) = (Some(receiver.clone()), Form::Full, 0);
+        }
         // A node that was deposed without noticing must not announce alerts that its successor has resolved.
         self.term.alerts.context.state.freshness().catch_up().await;
         let gate = ReceiverGate::of(&self.term, receiver);
@@ -204,17 +224,11 @@ impl Delivery {
         // Alertmanager's requests are not the same on every attempt, and need no key.
         let key = sequence
             .filter(|_| receiver.kind != ReceiverKind::Alertmanager)
-            .map(|sequence| format!("{}-{sequence}", self.id));
+            .map(|sequence| format!("{}-{sequence}", state.key()));
         // The first alert is free, so that the retries of an ordinary rule never wait for those of large ones.
         let further = message.alerts.len().min(limits::ALERTS_WITH_LINES_MAX) - 1;
-        let body = match self.body(state, message, receiver).await? {
-            Ok(body) => body,
-            // The operator can correct it, and the notification waits for that.
-            Err(why) => {
-                self.shorten();
-                let failure = RuleFailure::Transient(format!("its template failed: {why}"));
-                return Ok(Some(Attempt { sequence, outcome: Err(failure) }));
-            }
+        let Some(body) = self.body(state, message, receiver).await? else {
+            return Ok(Some(Attempt { sequence, outcome: Err(self.on_error(&SendError::Template)) }));
         };
         let bytes = body.len() + further * ALERT_COST_BYTES + stored_bytes(&self.term.catalogue(), &self.id);
         let outcome = gate.send(&self.term, ReceiverRequest::post(receiver, key, body)).await;
@@ -251,12 +265,13 @@ impl Delivery {
         Ok(())
     }
 
+    /// Returns `None` if the receiver's template gives none.
     async fn body(
         &self,
         state: RuleState,
         mut message: Message,
         receiver: &ReceiverSettings,
-    ) -> Result<Result<Vec<u8>, String>, RuleFailure> {
+    ) -> Result<Option<Vec<u8>>, RuleFailure> {
         let alerts = &self.term.alerts;
         let rule = alerts.table(&self.term.catalogue()).await?.rules.get(&self.id).cloned();
         let unchanged = message.alerts.iter_mut().filter(|(_, status)| *status == AlertStatus::Unchanged);
@@ -279,8 +294,9 @@ impl Delivery {
         // The templates may be slow, so they stop when this future is dropped.
         let (awaited, _waiting) = tokio::sync::oneshot::channel::<()>();
         let format = move || {
-            let payload = Payload {
+            let mut payload = Payload {
                 identity: &state.rule,
+                key: state.key(),
                 rule: rule.as_deref(),
                 external: &external,
                 receiver: receiver.name.as_str(),
@@ -288,13 +304,22 @@ impl Delivery {
                 now,
                 form,
             };
-            let lines = lines.into_iter().chain(std::iter::repeat(SampleLines::Found(Vec::new())));
-            let expanded =
-                message.alerts.iter().zip(lines).map(|((alert, status), lines)| payload.expand(alert, *status, &lines));
-            let expanded = Vec::from_iter(expanded.take_while(|_| !awaited.is_closed()));
-            match receiver.template()? {
-                Some(template) => payload.templated(&template, &expanded),
-                None => Ok(payload.body(receiver.kind, &expanded, &silences)),
+            let (template, no_lines) = (receiver.template().ok()?, SampleLines::Found(Vec::new()));
+            loop {
+                let with_lines = message.alerts.iter().zip(lines.iter().chain(std::iter::repeat(&no_lines)));
+                let expanded = with_lines.map(|((alert, status), lines)| payload.expand(alert, *status, lines));
+                let expanded = Vec::from_iter(expanded.take_while(|_| !awaited.is_closed()));
+                let Some(template) = &template else { return Some(payload.body(receiver.kind, &expanded, &silences)) };
+                // The template may only have produced too much.
+                match (payload.templated(template, &expanded), payload.form.shorter()) {
+                    (Ok(body), _) => return Some(body),
+                    (Err(_), Some(form)) => payload.form = form,
+                    (Err(why), None) => {
+                        let (tenant, rule, receiver) = (&state.rule.tenant, &state.rule.name, payload.receiver);
+                        tracing::warn!(name: "template_failed", tenant, rule, receiver, "a receiver's template failed; it gets the error instead of the alerts");
+                        return payload.templated(template, &[payload.stand_in(&expanded, &why)]).ok();
+                    }
+                }
             }
         };
         alerts.compute(&tenant, format).await
@@ -312,18 +337,14 @@ impl Delivery {
     /// Returns what an error means for the notification, and chooses the form of its next attempt.
     fn on_error(&mut self, error: &SendError) -> RuleFailure {
         error.log(&self.term, &self.id, destination_name(&self.destination));
-        let is_last = self.form == Form::Shortest;
         self.error_codes += u32::from(matches!(error, SendError::ErrorCode { .. }));
-        match error {
-            SendError::Rejected(_) if is_last => return RuleFailure::Permanent(error.to_string()),
-            SendError::Rejected(_) => self.shorten(),
-            SendError::ErrorCode { .. } if self.error_codes.is_multiple_of(ERROR_CODES_PER_FORM) => self.shorten(),
-            SendError::ErrorCode { .. } | SendError::Status(_) | SendError::NoResponse(_) => {}
-        }
+        let is_refused = match error {
+            SendError::Rejected(_) if self.form == Form::Shortest => return RuleFailure::Permanent(error.to_string()),
+            SendError::Rejected(_) => true,
+            SendError::ErrorCode { .. } => self.error_codes.is_multiple_of(ERROR_CODES_PER_FORM),
+            SendError::Status(_) | SendError::NoResponse(_) | SendError::NotConfigured | SendError::Template => false,
+        };
+        self.form = self.form.shorter().filter(|_| is_refused).unwrap_or(self.form);
         RuleFailure::Transient(error.to_string())
-    }
-
-    fn shorten(&mut self) {
-        self.form = if self.form == Form::Full { Form::Short } else { Form::Shortest };
     }
 }

@@ -275,11 +275,18 @@ impl Tasks {
     }
 }
 
-/// Takes the next step for a deleted rule: resolves its alerts, or removes its state once everything is delivered.
+/// Takes the next step for a deleted rule: hands its alerts over or resolves them, or removes its state once everything is delivered.
 async fn retire(term: Arc<Term>, samples: Arc<SampleSenders>, rule: RuleIdentity) {
+    // A client that moves a rule may remove it first.
+    if term.state(&rule).is_ok_and(|state| state.is_active()) && !term.hand_over(&rule).await.unwrap_or(false) {
+        sleep(limits::RULE_HANDOVER_WAIT).await;
+    }
     let step = async || match term.stored_state(&rule.id)? {
         Some(stored) if !stored.value.alerts.is_empty() => {
             let state = stored.value;
+            if state.is_active() && term.hand_over(&rule).await? {
+                return Ok(());
+            }
             term.record(&state.rule, state.generation, state.ended(term.alerts.now())).await
         }
         Some(stored) if stored.value.outbox.is_empty() => {

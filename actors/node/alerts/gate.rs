@@ -28,6 +28,10 @@ pub(super) enum SendError {
     Status(u16),
     #[error("{}", .0.summary)]
     NoResponse(ReceiverError),
+    #[error("it is not configured for this tenant on the evaluator's node")]
+    NotConfigured,
+    #[error("its template fails, even for an alert without labels")]
+    Template,
 }
 
 /// Paces the requests of all rules to one receiver.

@@ -1,11 +1,12 @@
 //! Lists, stores and deletes rule groups, on whichever node receives the request.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
+use millpond_api::config::{ConfigProblem, ProblemEffect, ProblemSubject};
 use millpond_core::access::{StreamScope, tenant_share};
 use millpond_core::cluster::{Catalogue, ClusterCommand, ClusterState, Versioned};
+use millpond_core::config::AlertSettings;
 use millpond_core::id::ClusterVersion;
 use millpond_core::limits;
 use millpond_core::matcher::Matcher;
@@ -13,10 +14,12 @@ use millpond_core::rules::lineage::Predecessor;
 use millpond_core::rules::rule::{Rule, RuleQuery};
 use millpond_core::rules::stored::{self, OwnedGroup, StoredGroup};
 
+use super::report::time;
 use super::table::{CompiledGroup, RuleTable};
 use super::{AlertsHandle, RuleFailure};
 use crate::context::compiled::{CompileError, ObjectKey, Room};
 use crate::metadata::catalogue::{CatalogueError, update_catalogue};
+use crate::runtime::supervision::lock_unpoisoned;
 
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
@@ -138,7 +141,7 @@ impl AlertsHandle {
             (is_match.collect::<Vec<_>>(), too_new)
         });
         let (is_match, too_new) = kinds.await?;
-        let is_narrower = AtomicBool::new(false);
+        let kept = Mutex::new(Vec::new());
         let decide = async |cluster: Arc<ClusterState>| {
             let table = self.table(cluster.catalogue()).await?;
             if cluster.version() < ClusterVersion::ALERTS {
@@ -159,9 +162,9 @@ impl AlertsHandle {
                 .filter(|_| mode != PutMode::ReplaceSelector)
                 .map_or(&group.selector, |old| &old.value.group.selector)
                 .clone();
-            is_narrower.store(!StreamScope(&selector).includes(&group.selector), Ordering::Relaxed);
             let (owned, known) = (OwnedGroup { selector, ..group.clone() }, (cluster.catalogue(), &*table));
             let (new, removed) = self.prepare(&owned, old.as_ref(), &is_match, known).await?;
+            *lock_unpoisoned(&kept) = describe_kept(&group, &new, &table, self.now());
             let command = old.map_or_else(|| ClusterCommand::create_object(&key, &new), |old| old.replace(&new));
             if mode == PutMode::Restore {
                 return Ok(Some(command));
@@ -175,8 +178,7 @@ impl AlertsHandle {
         if mode == PutMode::Restore {
             warnings.extend(self.current_rules().await?.1.groups.get(&key).and_then(|stored| stored.warning()));
         }
-        let kept = "the group keeps its selector, which is narrower than yours; to change that, use `millpond rules apply --selector`";
-        warnings.extend(is_narrower.into_inner().then(|| kept.to_owned()));
+        warnings.append(&mut lock_unpoisoned(&kept));
         Ok(warnings)
     }
 
@@ -237,6 +239,19 @@ impl AlertsHandle {
         Ok((uses_default && settings.selected(tenant, &[]).is_empty()).then(|| silent.to_owned()).into_iter().collect())
     }
 
+    /// Returns a warning if rules name receivers that this node's configuration lacks.
+    pub async fn receivers_warning(&self) -> Option<ConfigProblem> {
+        let catalogue = self.context.state.cluster().current().catalogue().clone();
+        let (table, config) = (self.table(&catalogue).await.ok()?, self.context.config());
+        let missing = missing_receivers(table.rules.values(), &config.cluster.alerts)?;
+        Some(ConfigProblem {
+            effect: ProblemEffect::Warning,
+            subject: ProblemSubject::Settings,
+            problem: missing,
+            action: "Add them to the cluster file, or change the rules.".to_owned(),
+        })
+    }
+
     /// Deletes a group. Its firing alerts resolve.
     pub async fn delete_group(&self, group: &OwnedGroup, selector: &[Matcher]) -> Result<(), GroupError> {
         let decide = async |cluster: Arc<ClusterState>| {
@@ -253,6 +268,32 @@ impl AlertsHandle {
         let cluster = self.context.state.cluster().current();
         update_catalogue(&self.context, cluster, decide).await.map(drop)
     }
+}
+
+/// Describes the receivers that alerting rules name, and that are not configured for their tenants.
+pub(super) fn missing_receivers<'a>(
+    rules: impl Iterator<Item = &'a Arc<Rule>>,
+    settings: &AlertSettings,
+) -> Option<String> {
+    let missing = rules.map(|rule| &rule.identity).filter(|rule| !rule.is_recording).flat_map(|rule| {
+        rule.receivers.iter().map(String::as_str).filter(|name| settings.receiver(&rule.tenant, name).is_none())
+    });
+    let names = Vec::from_iter(BTreeSet::from_iter(missing)).join(", ");
+    (!names.is_empty()).then(|| {
+        format!("rules name receivers that are not configured ({names}); a rule without another notifies the default ones, if any")
+    })
+}
+
+/// Returns warnings about what the group that is stored for `wanted` keeps of earlier rules.
+fn describe_kept(wanted: &OwnedGroup, new: &StoredGroup, table: &RuleTable, now: i64) -> Vec<String> {
+    let narrower = "the group keeps its selector, which is narrower than yours; to change that, use `millpond rules apply --selector`";
+    let is_narrower = !StreamScope(&new.group.selector).includes(&wanted.selector);
+    let rules = new.group.spec.rules.iter().zip(&new.origins);
+    let silenced = rules.filter(|(_, origin)| !table.rules.contains_key(&origin.id)).filter_map(|(rule, origin)| {
+        let (name, until) = (&rule.name, time(origin.silence.filter(|silence| silence.covers(now))?.until));
+        Some(format!("{name} is silenced until {until}, like the rule that it continues; see `millpond rules silence`"))
+    });
+    is_narrower.then(|| narrower.to_owned()).into_iter().chain(silenced).collect()
 }
 
 fn check_room(table: &RuleTable, group: &OwnedGroup, mode: PutMode) -> Result<(), GroupError> {

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use millpond_core::cluster::{Catalogue, ClusterState, UndecodableObject};
-use millpond_core::rules::lineage::{Likeness, Predecessor, Predecessors, RemovedRules};
+use millpond_core::id::{ClusterVersion, RaftIndex};
+use millpond_core::rules::lineage::{Handover, Likeness, Predecessor, Predecessors, RemovedRules};
 use millpond_core::rules::rule::{Rule, RuleIdentity};
 use millpond_core::rules::state::RuleState;
 use millpond_core::rules::stored::{Checkpoint, OwnedGroup, StoredGroup, tenant_prefix};
 
 use super::table::RuleTable;
-use super::term::state_in;
+use super::term::{Term, state_in};
 use super::{AlertsHandle, RuleFailure};
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
 
@@ -31,11 +32,13 @@ impl AlertsHandle {
         let (tenant, now) = (&group.tenant, self.now());
         let rules = new.into_iter().flat_map(|new| new.group.spec.rules.iter().zip(&new.origins));
         let added = rules.filter(|(_, origin)| !table.rules.contains_key(&origin.id));
-        let queries = BTreeSet::from_iter(added.map(|(rule, _)| Likeness::of(group, rule).query));
+        let added = added.map(|(rule, _)| Likeness::of(group, rule));
+        let (queries, alerts): (BTreeSet<_>, BTreeSet<_>) = added.map(|it| (it.query, it.alerts)).unzip();
         let old = table.groups.get(&group.key()).into_iter().flat_map(|old| old.rules.iter());
         let removed = Vec::from_iter(old.filter(|rule| new.is_none_or(|new| !new.has_rule(&rule.identity.id))));
         let is_other = |rule: &&Arc<Rule>| {
-            queries.contains(&rule.likeness.query) && removed.iter().all(|removed| !Arc::ptr_eq(removed, rule))
+            (queries.contains(&rule.likeness.query) || alerts.contains(&rule.likeness.alerts))
+                && removed.iter().all(|removed| !Arc::ptr_eq(removed, rule))
         };
         let others = Vec::from_iter(table.rules_of(tenant).filter(is_other));
 
@@ -132,5 +135,30 @@ impl AlertsHandle {
             }
         }
         Ok(())
+    }
+}
+
+impl Term {
+    /// Returns the handover for which a rule waits. An older evaluator would notify of the alerts under another key.
+    pub(super) fn handover<'r>(&self, rule: &'r Rule) -> Option<&'r Handover> {
+        let handover = rule.origin.handover.as_ref().filter(|it| self.alerts.now() < it.until)?;
+        let cluster = self.alerts.context.state.cluster().current();
+        let is_possible =
+            cluster.version() >= ClusterVersion::RECOVERY && !self.alerts.is_from_wrong_clock(rule.origin.since);
+        (is_possible && cluster.catalogue().version_of::<RuleState>(&handover.id) > RaftIndex(0)).then_some(handover)
+    }
+
+    /// Moves the state of a deleted rule to a rule that waits for it. Returns false if there is none.
+    pub(super) async fn hand_over(&self, deleted: &RuleIdentity) -> Result<bool, RuleFailure> {
+        let catalogue = self.catalogue();
+        let table = self.alerts.table(&catalogue).await?;
+        let waits = |rule: &&Arc<Rule>| self.handover(rule).is_some_and(|it| it.id == deleted.id);
+        // Several may have its name and labels, and one with its query waits the longest.
+        let wait = |rule: &&Arc<Rule>| rule.origin.handover.as_ref().map(|it| it.until - rule.origin.since);
+        let Some(heir) = table.rules_of(&deleted.tenant).filter(waits).max_by_key(wait) else { return Ok(false) };
+        let (old, mut new) = (state_in(&catalogue, deleted)?, state_in(&catalogue, &heir.identity)?);
+        new.value.rule = heir.identity.clone();
+        let Some(moved) = old.value.moved_to(&new.value) else { return Ok(false) };
+        self.commit::<RuleState>(&old.name, old.version, old.remove_into(&new, &moved)).await.map(|()| true)
     }
 }

@@ -23,8 +23,8 @@ use crate::query::ExcessSeries;
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 /// The same while a rule waits for senders, in case a reload has shortened the wait.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// How often a rule checks whether the samples that it waits for are recorded.
-const SAMPLES_POLL: Duration = Duration::from_millis(100);
+/// How often a rule checks for the samples or the alerts that it awaits from another.
+const OTHERS_POLL: Duration = Duration::from_millis(100);
 /// The number of transitions after which a rule that is catching up stores what it has.
 const TRANSITIONS_PER_COMMIT: usize = 1_000;
 
@@ -105,7 +105,7 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool)
     let (mut pause, mut timeouts) = (RetryPause::default(), vec![0; rules.len()]);
     let schedule = rules[0].schedule;
     loop {
-        let (now, mut is_behind, mut awaits_samples, mut has_advanced) = (term.alerts.now(), false, false, false);
+        let (now, mut is_behind, mut awaits_others, mut has_advanced) = (term.alerts.now(), false, false, false);
         for (rule, timeouts) in rules.iter().zip(&mut timeouts) {
             if term.alerts.is_from_wrong_clock(progress(&term, rule).0) {
                 set_progress(&term, rule, now);
@@ -116,8 +116,12 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool)
             if next > now || waits_until.is_some() {
                 continue;
             }
+            if term.handover(rule).is_some() {
+                awaits_others = true;
+                continue;
+            }
             let until = recorded_through(&term, &rules, rule, now).await.unwrap_or(now).min(now);
-            awaits_samples |= until < now;
+            awaits_others |= until < now;
             if next > until {
                 continue;
             }
@@ -148,7 +152,7 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool)
             sleep(pause.next().min(until(schedule.after(now)).max(limits::RULE_RETRY.0))).await;
         } else {
             pause.reset();
-            sleep(until(due).max(if awaits_samples && !has_advanced { SAMPLES_POLL } else { Duration::ZERO })).await;
+            sleep(until(due).max(if awaits_others && !has_advanced { OTHERS_POLL } else { Duration::ZERO })).await;
         }
     }
 }

@@ -22,7 +22,7 @@ use millpond_core::rules::rule::{External, Rule};
 use millpond_core::rules::state::{Destination, RuleState};
 use millpond_core::time::{nanos, to_rfc3339};
 
-use super::groups::{GroupError, GroupVisibility};
+use super::groups::{GroupError, GroupVisibility, missing_receivers};
 use super::status::{RuleStatus, RuleStatuses};
 use super::table::CompiledGroup;
 use super::term::destination_name;
@@ -96,14 +96,17 @@ impl AlertsHandle {
         };
         let warning = statuses.as_ref().err().map(|why| format!("the health of the rules is unknown: {why}"));
         let (statuses, of_groups) = (statuses.unwrap_or_default(), groups.iter().filter_map(|group| group.warning()));
+        let settings = self.context.config().cluster.alerts.clone();
+        let missing = missing_receivers(groups.iter().flat_map(|group| group.rules.iter()), &settings);
+        let warnings = warning.into_iter().chain(of_groups).chain(missing);
         Ok(Reporter {
-            warnings: warning.into_iter().chain(of_groups).chain(evaluator_warnings(&groups, &statuses)).collect(),
+            warnings: warnings.chain(evaluator_warnings(&groups, &statuses)).collect(),
             groups,
             room: Cell::new(self.context.memory.plan.listing()),
             filter,
             catalogue: cluster.catalogue().clone(),
             statuses,
-            settings: self.context.config().cluster.alerts.clone(),
+            settings,
             external: self.external(),
             now: self.now(),
         })

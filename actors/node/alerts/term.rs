@@ -12,6 +12,7 @@ use millpond_core::cluster::{
 use millpond_core::id::{ClusterVersion, RaftIndex};
 use millpond_core::limits;
 use millpond_core::rules::alerts::{Change, Transition};
+use millpond_core::rules::message::ReceiverKind;
 use millpond_core::rules::rule::RuleIdentity;
 use millpond_core::rules::state::{Destination, Evaluated, RuleState};
 use millpond_core::rules::stored::{Checkpoint, Heartbeat};
@@ -154,7 +155,12 @@ impl Term {
             } else {
                 room(cluster, &own, is_gaining && !has_quotas)?
             };
-            let receivers = config.cluster.alerts.selected(&own.tenant, &own.receivers);
+            let (settings, tenant) = (&config.cluster.alerts, &own.tenant);
+            let receivers = settings.selected(tenant, &own.receivers);
+            // Alertmanager ends an alert that is no longer repeated.
+            let needs_end =
+                |name: &str| settings.receiver(tenant, name).is_some_and(|it| it.kind != ReceiverKind::Alertmanager);
+            state.retain_receivers(|name| receivers.contains(&name) || needs_end(name));
             state.rule = own.clone();
             let dropped = state.record(evaluated, &receivers, room);
             let dropped = dropped.map_err(|error| RuleFailure::Permanent(error.to_string()))?;
@@ -182,6 +188,23 @@ impl Term {
             self.change(rule, (false, false), acknowledge).await?;
         }
         Ok(())
+    }
+
+    /// See [`RuleState::pass_on`].
+    pub(super) async fn pass_on(
+        &self,
+        rule: &RuleIdentity,
+        from: &Destination,
+        to: &[&str],
+    ) -> Result<(), RuleFailure> {
+        if !self.state(rule)?.pass_on(from, to) {
+            return Ok(());
+        }
+        let (from, to) = (from.clone(), Vec::from_iter(to.iter().map(|&name| name.to_owned())));
+        let pass_on = move |_: &ClusterState, state: &mut RuleState| {
+            Ok(state.pass_on(&from, &Vec::from_iter(to.iter().map(String::as_str))))
+        };
+        self.change(rule, (false, false), pass_on).await.map(drop)
     }
 
     /// Edits a rule's state and commits it, within its tenant's quota if it `is_gaining`. A large one is edited on the tenant's workers.

@@ -69,7 +69,8 @@ impl Node {
         let ingest = IngestHandler::new(admission.clone(), context);
         let queries = QueryAdmission::new(context, context.env.blocking.workers());
         let issuers = TrustedJwtIssuers::new(&context.config().cluster.issuers);
-        let reloader = ConfigReloader::new(context, &issuers);
+        let alerts = AlertsHandle::new(context, &queries, &admission);
+        let reloader = ConfigReloader::new(context, &issuers, &alerts);
         let backups = BackupHandle::new(context);
         let storage = StorageHandle::new(context);
         let kafka = KafkaHandle::new(context, &queries);
@@ -90,7 +91,7 @@ impl Node {
             crate::security::audit::service::service(context, &audit, &admission),
             crate::backup::service::service(context, &backups, &kafka),
             crate::maintenance::service::service(&storage),
-            crate::alerts::service::service(&AlertsHandle::new(context, &queries, &admission)),
+            crate::alerts::service::service(&alerts),
             crate::kafka::service::service(&kafka),
             super::reload::service::service(context, &reloader),
             crate::status::service::service(&storage, &metadata, &backups),

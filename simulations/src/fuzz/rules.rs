@@ -182,6 +182,7 @@ fn expand(mutator: &mut Mutator, rule: &Rule) -> Result<(), String> {
     let lines = SampleLines::Found((0..mutator.below(3)).map(|_| (EPOCH, text(mutator))).collect());
     let payload = Payload {
         identity: &rule.identity,
+        key: &rule.identity.id,
         rule: Some(rule),
         external: &external,
         receiver: "fuzz",

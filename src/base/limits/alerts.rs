@@ -51,6 +51,8 @@ pub const RULE_CHECKPOINT_EVERY: Duration = Duration::from_mins(1);
 pub const RULE_HEARTBEAT_EVERY: Duration = Duration::from_secs(5);
 /// The time within which a rule with the query of a removed one goes on where that has stopped.
 pub const RULE_MOVE_WITHIN: Duration = Duration::from_mins(1);
+/// How long the alerts of a deleted rule wait for a new rule with its name and labels, and such a rule with another query for the deletion.
+pub const RULE_HANDOVER_WAIT: Duration = Duration::from_secs(10);
 /// The default and the maximum of `alerts.sender_wait`. The default is the longest pause of Loki's own clients.
 pub const SENDER_WAIT: (Duration, Duration) = (Duration::from_mins(5), Duration::from_mins(30));
 /// The time for which a shard may be without a leader before anyone notices. Shorter interruptions are no outage.

@@ -87,6 +87,8 @@ pub enum TemplateErrorKind {
         /// The type of the value.
         found: &'static str,
     },
+    #[error("there is no field {0:?}")]
+    NoField(String),
     /// An index outside a list or string.
     #[error("{name}: index {index} is out of range for length {length}")]
     Index { name: &'static str, index: i64, length: usize },

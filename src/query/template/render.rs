@@ -242,7 +242,17 @@ impl<'r, 'a: 'r> TemplateRenderer<'r, 'a> {
     fn field(&self, of: &TemplateValue<'r>, name: &'r str) -> Result<TemplateValue<'r>, TemplateErrorKind> {
         match of {
             TemplateValue::Labels => Ok(TemplateValue::text((self.context.lookup)(name).unwrap_or(""))),
-            TemplateValue::Map(map) => Ok(map.get(name).cloned().unwrap_or(TemplateValue::Nil)),
+            TemplateValue::Map(map) => match map.get(name) {
+                Some(value) => Ok(value.clone()),
+                // In a document, only a label may be missing. Alertmanager's sets of labels also have methods.
+                None if self.escape.is_some()
+                    && (map.values().any(|value| !matches!(value, TemplateValue::Text(_)))
+                        || ["SortedPairs", "Names", "Values"].contains(&name)) =>
+                {
+                    Err(TemplateErrorKind::NoField(name.to_owned()))
+                }
+                None => Ok(TemplateValue::Nil),
+            },
             TemplateValue::Nil
             | TemplateValue::Bool(_)
             | TemplateValue::Int(_)

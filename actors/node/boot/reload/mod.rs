@@ -12,6 +12,7 @@ use millpond_api::config::{ConfigProblem, ProblemEffect, ProblemSubject, ReloadR
 use millpond_core::config::{Config, ConfigChanges};
 use tokio::sync::Semaphore;
 
+use crate::alerts::AlertsHandle;
 use crate::boot::preflight;
 use crate::context::NodeContext;
 use crate::runtime::host::telemetry;
@@ -26,6 +27,7 @@ type ConfigSource = Box<dyn Fn() -> Result<Config, String> + Send>;
 pub struct ConfigReloader {
     context: NodeContext,
     issuers: TrustedJwtIssuers,
+    alerts: AlertsHandle,
     /// Locked during a reload, so that the last one to read the files is the last one to apply them.
     source: Arc<Mutex<Option<ConfigSource>>>,
     /// Keeps checks from taking a thread each while a file system hangs.
@@ -55,11 +57,12 @@ impl MetricSet for ReloadMetrics {
 }
 
 impl ConfigReloader {
-    pub fn new(context: &NodeContext, issuers: &TrustedJwtIssuers) -> Self {
+    pub fn new(context: &NodeContext, issuers: &TrustedJwtIssuers, alerts: &AlertsHandle) -> Self {
         context.metrics.register::<ReloadMetrics>();
         Self {
             context: context.clone(),
             issuers: issuers.clone(),
+            alerts: alerts.clone(),
             source: Arc::default(),
             checking: Arc::new(Semaphore::new(1)),
         }
@@ -77,6 +80,7 @@ impl ConfigReloader {
         let mut outcome = outcome.unwrap_or_else(|error| Err(error.to_string()));
         if let Ok(report) = &mut outcome {
             report.problems.extend(self.context.pending_retention_warnings().await);
+            report.problems.extend(self.alerts.receivers_warning().await);
         }
         let metrics = self.context.metrics.of::<ReloadMetrics>();
         metrics.reloads.get_or_create(&[("outcome", if outcome.is_ok() { "done" } else { "failed" }.into())]).inc();
@@ -109,6 +113,7 @@ impl ConfigReloader {
         });
         let mut problems = checked.await.map_err(|error| error.to_string())?;
         problems.extend(self.context.pending_retention_warnings().await.chain(self.context.restore_warnings()));
+        problems.extend(self.alerts.receivers_warning().await);
         Ok(problems)
     }
 
