@@ -286,6 +286,25 @@ async fn a_pipeline_redacts_messages_but_its_other_stages_do_not_apply() {
         ..noise
     };
     assert_holds(&mut connection, &[noise, redacted]).await;
+    assert_eq!(metric(&world, 1, r#"millpond_pipeline_records_total{outcome="failed"}"#).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_redaction_can_refuse_the_batches_with_binary_messages() {
+    let (world, listener) = start("", "").await;
+    let pipeline =
+        "stages = [{ kind = 'redact', builtin = ['card'], refuse_binary = true, exempt = ['header_trace'] }]";
+    assert_eq!(world.exchange(1, Method::PUT, PIPELINE_PATH, pipeline).await.0, 200);
+    let (text, mut connection) =
+        (Message { headers: &[(b"trace", Some(b"\xff\0"))], ..message("größe\n") }, listener.connect().await);
+    // In Avro, the length of the next string reads as a further digit of the card.
+    let avro = Some(&b"\0\0\0\0\x01 41111111111111110abcdefghijklmnopqrstuvwx"[..]);
+    for binary in [Message { value: avro, ..text }, Message { key: Some(b"\xff"), ..text }] {
+        let outcome = connection.produce(TOPIC, 0, &batch(None, &[text, binary])).await.unwrap();
+        assert_eq!(outcome, Err(ErrorCode::InvalidRecord as i16));
+    }
+    assert_eq!(connection.produce(TOPIC, 0, &batch(None, &[text])).await.unwrap(), Ok(0));
+    assert_holds(&mut connection, &[text]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -84,6 +84,8 @@ pub enum RunError {
     OutputTooLarge,
     #[error("the pipeline was stopped")]
     Stopped,
+    #[error("a redaction refuses binary messages")]
+    BinaryRefused,
 }
 
 /// The kept records by stream, each stream in its original order.
@@ -158,8 +160,11 @@ impl Pipeline {
                 record.sent_as = MessageValues::of(&record.record, &encoding);
                 let mut copy = last_match.map(|_| PipelineRecord::new(labels, sent));
                 for (index, (stage, (context, copy_context))) in self.stages.iter().zip(&mut contexts).enumerate() {
-                    if stage.is_redaction() && copy.as_mut().is_none_or(|copy| stage.matches(copy, copy_context)) {
-                        stage.apply_unconditionally(&mut record, context);
+                    if stage.is_redaction()
+                        && copy.as_mut().is_none_or(|copy| stage.matches(copy, copy_context))
+                        && stage.apply_unconditionally(&mut record, context) == Verdict::Drop
+                    {
+                        return Err(RunError::BinaryRefused);
                     }
                     if let Some(copy) = copy.as_mut().filter(|_| Some(index) < last_match) {
                         stage.apply(copy, copy_context);
@@ -168,6 +173,7 @@ impl Pipeline {
                 if pace.is_stopped() {
                     return Err(RunError::Stopped);
                 }
+                counts.failed += u64::from(record.failure.is_some());
                 let sent_names = sent.metadata.iter().map(|(name, _)| name).filter(|name| !describes_encoding(name));
                 sent_names
                     .zip(&mut record.record.metadata)

@@ -426,6 +426,12 @@ pub enum ProtocolError {
         what: &'static str,
         bound: usize,
     },
+    /// A redaction of the tenant has `refuse_binary`.
+    #[error(
+        "a value, key or header is not plain text, so it could escape redaction; send text, or ask for a change to `refuse_binary` in the \
+         tenant's pipeline"
+    )]
+    BinaryRefused,
     /// The tenant exceeded its rate limit.
     #[error("tenant rate limit exceeded: resend the whole request in {seconds} s")]
     RateLimited {
@@ -471,9 +477,11 @@ impl ProtocolError {
     /// Returns the HTTP status to respond with.
     pub fn status(&self) -> ProtocolErrorStatus {
         match self {
-            Self::Corrupt { .. } | Self::Protobuf { .. } | Self::Json { .. } | Self::NoContentType => {
-                ProtocolErrorStatus::Malformed
-            }
+            Self::Corrupt { .. }
+            | Self::Protobuf { .. }
+            | Self::Json { .. }
+            | Self::BinaryRefused
+            | Self::NoContentType => ProtocolErrorStatus::Malformed,
             Self::TooLarge { .. } => ProtocolErrorStatus::TooLarge,
             Self::RateLimited { .. } => ProtocolErrorStatus::RateLimited,
             Self::OutOfMemory => ProtocolErrorStatus::OutOfMemory,

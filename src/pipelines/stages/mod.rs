@@ -28,7 +28,7 @@ const DROP: &str = "drop";
 const SAMPLE: &str = "sample";
 
 /// The keys that nodes reject if they predate the cluster version `RECOVERY`.
-const NEW_KEYS: [&str; 2] = ["exempt", "format"];
+const NEW_KEYS: [&str; 3] = ["exempt", "format", "refuse_binary"];
 
 const KINDS: [StageKind; 6] = [
     StageKind::of::<logql::LogQlStage>("logql"),

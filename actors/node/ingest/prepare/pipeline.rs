@@ -59,6 +59,7 @@ impl PipelineInput {
                     }
                 }
                 Err(RunError::OutputTooLarge) => {}
+                Err(RunError::BinaryRefused) => return Err(ProtocolError::BinaryRefused),
                 Err(RunError::Stopped) => {
                     let what = "seconds of work for each MiB in the tenant's pipeline; make its patterns match less text, as `[\\w.]+@` \
                                 does instead of `\\S+@`";

@@ -9,6 +9,7 @@ use super::escapes::find_in_translation;
 use super::framing::{Document, has_framing};
 use super::{RedactStage, card, email, occurrences};
 use crate::Pace;
+use crate::record::PipelineRecord;
 use crate::stages::Stage as _;
 
 /// The size of a character that stands for a byte.
@@ -71,6 +72,18 @@ fn sent_bytes(stand_ins: Option<StandIns>, text: &[u8]) -> (Vec<u8>, Vec<usize>)
 }
 
 impl RedactStage {
+    /// Returns true for a raw Kafka message with a value that is not plain text, and in which no reading is certain to find every secret.
+    pub(super) fn has_binary(&self, PipelineRecord { record, sent_as, .. }: &PipelineRecord) -> bool {
+        let is_binary = |at: usize, text: &[u8]| {
+            sent_as.get(at).is_some_and(|form| matches!(form, SentAs::Binary(_)) || has_framing(text))
+        };
+        let mut fields = record.metadata.iter().zip(1..);
+        sent_as.get(0).is_some()
+            && (is_binary(0, record.line.as_bytes())
+                || fields
+                    .any(|((name, value), at)| is_binary(at, value.as_bytes()) && !self.is_exempt(name.as_bytes())))
+    }
+
     /// Like [`Self::find_patterns`], in each reading.
     pub(super) fn find_patterns_in(
         &self,

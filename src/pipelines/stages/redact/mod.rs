@@ -63,6 +63,7 @@ pub(super) struct Settings {
     patterns: Vec<String>,
     fields: Vec<String>,
     exempt: Vec<String>,
+    refuse_binary: bool,
     with: Option<String>,
 }
 
@@ -74,13 +75,14 @@ pub(super) struct RedactStage {
     keys: Option<SecretKeys>,
     /// The fields and labels that are left as they are.
     exempt: Vec<String>,
+    refuse_binary: bool,
     with: SharedText,
 }
 
 impl Stage for RedactStage {
     type Settings = Settings;
 
-    fn new(Settings { builtin, patterns, fields, exempt, with }: Settings) -> Result<Self, String> {
+    fn new(Settings { builtin, patterns, fields, exempt, refuse_binary, with }: Settings) -> Result<Self, String> {
         if builtin.is_empty() && patterns.is_empty() && fields.is_empty() {
             return Err("a `redact` stage needs `builtin`, `patterns` or `fields`".to_owned());
         }
@@ -99,10 +101,16 @@ impl Stage for RedactStage {
         let patterns =
             patterns.iter().map(|pattern| SecretPattern::new(pattern)).chain(of_tokens).collect::<Result<_, _>>()?;
         let keys = (!fields.is_empty()).then(|| SecretKeys::new(&fields)).transpose()?;
-        Ok(Self { cards, emails, tokens, patterns, keys, exempt, with: with.into() })
+        Ok(Self { cards, emails, tokens, patterns, keys, exempt, refuse_binary, with: with.into() })
     }
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
+        if self.has_binary(record) {
+            if self.refuse_binary {
+                return Verdict::Drop;
+            }
+            record.failure = Some("a binary Kafka message may hide secrets");
+        }
         if self.is_clean(record) && self.new_labels(record, &NOTHING_KNOWN, context).is_none() {
             return Verdict::Keep;
         }
