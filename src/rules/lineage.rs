@@ -32,12 +32,25 @@ impl Lineage {
     }
 }
 
-/// Names a rule whose alerts a new one takes over if that rule is deleted in time. The new rule is not evaluated meanwhile, so that the
-/// alerts never belong to both.
+/// The number of equally similar rules that a handover names.
+const HANDOVER_IDS_MAX: usize = 8;
+
+/// Names the rules whose alerts a new one may take over, from the first that is deleted in time. The new rule is not evaluated meanwhile,
+/// so that the alerts never belong to both.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handover {
-    pub id: String,
+    pub ids: Vec<String>,
     pub until: i64,
+    /// Of the rules that wait for one, the least different gets its alerts.
+    pub difference: Difference,
+}
+
+/// How a rule differs from one with its name and labels, the most important first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Difference {
+    query: bool,
+    receivers: bool,
+    pending_for: bool,
 }
 
 /// Hashes by which a successor recognizes a rule. Several may have one query, such as a pager and a daily digest.
@@ -50,6 +63,8 @@ pub struct Likeness {
     name: u64,
     /// Of the name and the labels, with the tenant and the selector. Rules that share it can have the same alerts.
     pub alerts: u64,
+    receivers: u64,
+    pending_for: u64,
 }
 
 impl Likeness {
@@ -60,7 +75,17 @@ impl Likeness {
         let [query, settings] = [serialize(&(tenant, selector, query)), serialize(&settings)].map(|it| xxh3_64(&it));
         let labels = BTreeMap::from_iter(group.labels.iter().chain(&rule.labels));
         let alerts = xxh3_64(&serialize(&(tenant, selector, &rule.name, labels, rule.is_recording)));
-        Self { query, settings, name: xxh3_64(rule.name.as_bytes()), alerts }
+        let receivers = if rule.receivers.is_empty() { &group.receivers } else { &rule.receivers };
+        let [receivers, pending_for] = [serialize(receivers), serialize(&rule.pending_for)].map(|it| xxh3_64(&it));
+        Self { query, settings, name: xxh3_64(rule.name.as_bytes()), alerts, receivers, pending_for }
+    }
+
+    fn difference(self, other: Self) -> Difference {
+        Difference {
+            query: self.query != other.query,
+            receivers: self.receivers != other.receivers,
+            pending_for: self.pending_for != other.pending_for,
+        }
     }
 }
 
@@ -77,8 +102,8 @@ pub struct Predecessor {
     /// When it did.
     notified_at: Option<i64>,
     silence: Option<Silence>,
-    /// Its id, if it is a metric rule with alerts.
-    active: Option<String>,
+    /// The ids of the states with its alerts: its own, or those that it waits for.
+    pub active: Vec<String>,
     /// When this was noted.
     at: i64,
 }
@@ -102,7 +127,10 @@ impl Predecessor {
             offsets: state.and_then(|state| state.offsets.clone()).or_else(|| origin.offsets.clone()),
             notified_at: state.filter(|_| rule.is_match_rule()).map(|state| state.notified_at),
             silence: origin.silence,
-            active: state.filter(|state| state.is_active()).map(|_| origin.id.clone()),
+            active: match state {
+                Some(state) => Vec::from_iter(state.is_active().then(|| origin.id.clone())),
+                None => origin.handover.iter().filter(|it| now < it.until).flat_map(|it| it.ids.clone()).collect(),
+            },
             at: now,
         }
     }
@@ -222,11 +250,21 @@ impl Predecessors {
     /// Returns the handover of the alerts that a new metric rule would otherwise raise anew. A rule with its query alerts in its place
     /// meanwhile, so it can wait longer for that.
     fn handover(&self, new: Likeness, now: i64) -> Option<Handover> {
-        let all = self.earlier.iter().filter(|it| it.is_recent(now)).chain(&self.removed).chain(&self.others);
-        let namesakes = all.filter(|it| it.likeness.alerts == new.alerts);
-        let best = namesakes.min_by_key(|it| (it.likeness.query != new.query, it.active.is_none()))?;
-        let wait = if best.likeness.query == new.query { limits::RULE_MOVE_WITHIN } else { limits::RULE_HANDOVER_WAIT };
-        Some(Handover { id: best.active.clone()?, until: now + nanos(wait) })
+        let earlier = self.earlier.iter().filter(|it| it.is_recent(now) && !it.active.is_empty());
+        let namesakes = self.removed.iter().chain(earlier).chain(&self.others);
+        let namesakes = namesakes.filter(|it| it.likeness.alerts == new.alerts);
+        let difference = namesakes.clone().map(|it| it.likeness.difference(new)).min()?;
+        let closest = namesakes.filter(|it| it.likeness.difference(new) == difference);
+        let ids = Vec::from_iter(closest.flat_map(|it| &it.active).take(HANDOVER_IDS_MAX).cloned());
+        let wait = if difference.query { limits::RULE_HANDOVER_WAIT } else { limits::RULE_MOVE_WITHIN };
+        (!ids.is_empty()).then(|| Handover { ids, until: now + nanos(wait), difference })
+    }
+}
+
+impl RuleOrigin {
+    /// Returns true if the rule has taken the place of the one with this id.
+    pub fn is_successor_of(&self, id: &str) -> bool {
+        self.succeeds.is_some_and(|hash| hash == xxh3_64(id.as_bytes()))
     }
 }
 

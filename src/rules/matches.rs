@@ -78,9 +78,18 @@ impl MatchBatch {
         self.groups.is_empty()
     }
 
-    /// Returns true if it has a record with a timestamp before `time`.
-    pub fn begins_before(&self, time: i64) -> bool {
-        self.groups.values().any(|group| group.earliest < time)
+    /// Returns the time of its notification, if that is due. `is_partial` says that the rule has more to read.
+    pub fn due_at(&self, rule: &Rule, notified_at: i64, now: i64, is_partial: bool) -> Option<i64> {
+        let silence = rule.identity.silence;
+        // A notification that was silenced does not delay the first one after the silence.
+        let was_unheard = silence.is_some_and(|it| it.covers(notified_at) && it.until <= now);
+        let is_collecting = |at: i64| !was_unheard && (0..rule.schedule.interval).contains(&(at - notified_at));
+        // The matches that were being collected when a silence began are notified at once, and dated before it.
+        let is_earlier =
+            |at: &i64| notified_at < *at && is_collecting(*at) && self.groups.values().any(|it| it.earliest < *at);
+        let before_silence = silence.filter(|it| it.covers(now)).map(|it| it.from - 1).filter(is_earlier);
+        let is_due = !self.is_empty() && (!is_collecting(now) || before_silence.is_some() && !is_partial);
+        is_due.then(|| before_silence.unwrap_or(now))
     }
 
     pub fn label_bytes(&self) -> usize {

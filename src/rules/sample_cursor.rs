@@ -4,6 +4,7 @@
 //! samples, which are `query_offset` before their evaluation.
 
 use std::collections::BTreeMap;
+use std::iter::repeat;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -45,6 +46,8 @@ pub struct SampleCursor {
     repeats_until: i64,
     /// Each group's last samples that were sent.
     previous: BTreeMap<Group, i64>,
+    /// When each group has last lost one of the rules. Its series may go on in another group, so they are not ended.
+    shrunk_at: BTreeMap<Group, i64>,
 }
 
 impl SampleCursor {
@@ -60,6 +63,7 @@ impl SampleCursor {
             changed_at: now,
             repeats_until: now,
             previous: BTreeMap::new(),
+            shrunk_at: BTreeMap::new(),
         }
     }
 
@@ -68,6 +72,12 @@ impl SampleCursor {
             BTreeMap::from_iter(rules.iter().map(|rule| (group_of(rule), (rule.schedule, rule.query_offset))))
         };
         let (old, new) = (schedules(&self.rules), schedules(&rules));
+        let mut balance = BTreeMap::<_, i64>::new();
+        for (rule, change) in self.rules.iter().zip(repeat(-1)).chain(rules.iter().zip(repeat(1))) {
+            *balance.entry(group_of(rule)).or_default() += change;
+        }
+        self.shrunk_at.extend(balance.into_iter().filter(|(_, change)| *change < 0).map(|(group, _)| (group, now)));
+        self.shrunk_at.retain(|group, _| new.contains_key(group));
         self.rules = rules;
         if old == new {
             return;
@@ -154,7 +164,11 @@ impl SampleCursor {
     /// Returns the time of the samples whose series end at `time`, unless they have one there. Those between may be another group's.
     pub fn previous(&self, time: i64, has_samples: bool) -> Option<i64> {
         let rule = self.evaluated_for(time, has_samples)?;
-        Some(self.previous.get(&group_of(rule)).copied().unwrap_or(time - rule.schedule.interval))
+        let group = group_of(rule);
+        let previous = self.previous.get(&group).copied().unwrap_or(time - rule.schedule.interval);
+        let has_shrunk =
+            self.shrunk_at.get(&group).is_some_and(|at| (previous..=time).contains(&(at - rule.query_offset)));
+        Some(if has_shrunk { time } else { previous })
     }
 
     /// Moves past `time`, unless the cursor has changed since it was `from`, so that samples before `time` may be unsent.
@@ -241,6 +255,16 @@ mod tests {
         let sent = drain(&mut cursor(&[&one, &other]), &stored, end);
         assert!(sent.contains(&(own[1], Some(own[0]))), "{sent:?}");
         assert!(sent.iter().all(|(time, previous)| own.contains(time) || *previous == Some(time - 3 * SECOND)));
+    }
+
+    #[test]
+    fn a_group_does_not_end_the_series_of_a_rule_that_leaves_it() {
+        let (rule, edit) = (rule("name: a, interval: 10s", START), START + 20 * SECOND);
+        let (mut cursor, stored) = (cursor(&[&rule, &rule]), recorded(&rule, START, edit + 20 * SECOND));
+        drain(&mut cursor, &stored, edit);
+        cursor.set_rules(vec![rule], edit);
+        let sent = drain(&mut cursor, &stored, edit + 20 * SECOND);
+        assert_eq!(sent, [(stored[2], Some(stored[2])), (stored[3], Some(stored[2]))]);
     }
 
     #[test]

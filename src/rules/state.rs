@@ -34,15 +34,9 @@ pub struct Notification {
     /// Those of one evaluation. A reminder may have none.
     pub transitions: Vec<Transition>,
     pub owed: BTreeSet<Destination>,
-    /// The other destinations of its matches, which must not get them again if they are passed on.
+    /// All that it was ever owed to, which must not get it again if it is passed on.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub served: BTreeSet<Destination>,
-}
-
-impl Notification {
-    fn has_matches(&self) -> bool {
-        self.transitions.iter().any(|transition| transition.change == Change::Matched)
-    }
+    pub addressees: BTreeSet<Destination>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -125,14 +119,17 @@ impl RuleState {
 
     /// Returns the state with which `heir` goes on in the place of this rule, unless it has alerts or notifications of its own.
     pub fn moved_to(&self, heir: &Self) -> Option<Self> {
-        (heir.alerts.is_empty() && heir.outbox.is_empty()).then(|| Self {
+        let mut moved = Self {
             rule: heir.rule.clone(),
             generation: self.generation.max(heir.generation) + 1,
             first_id: Some(self.key().to_owned()),
-            // Receivers may not know the alerts that a silence has kept from them.
-            notified_at: if self.rule.silence == heir.rule.silence { self.notified_at } else { 0 },
             ..self.clone()
-        })
+        };
+        if self.rule.silence.is_some_and(|silence| Some(silence) != heir.rule.silence) {
+            // The receivers count as new, because the silence may have kept alerts from them.
+            moved.former.extend(moved.notified.drain(..).map(|name| (name, self.notified_at)));
+        }
+        (heir.alerts.is_empty() && heir.outbox.is_empty() && stored::fits(&moved)).then_some(moved)
     }
 
     /// Returns the time from which a rule goes on. A match rule's offsets may be those of a predecessor.
@@ -218,8 +215,8 @@ impl RuleState {
         }
         owed.extend((!transitions.is_empty()).then_some(Destination::History));
         if !owed.is_empty() {
-            let (sequence, transitions) = (self.generation, transitions.to_vec());
-            self.outbox.push(Notification { sequence, at, transitions, owed, served: BTreeSet::new() });
+            let (sequence, transitions, addressees) = (self.generation, transitions.to_vec(), owed.clone());
+            self.outbox.push(Notification { sequence, at, transitions, owed, addressees });
         }
     }
 
@@ -229,26 +226,43 @@ impl RuleState {
         self.former.retain(|name, _| is_kept(name));
     }
 
-    /// Gives the matches that wait for `from` to those of `receivers` that would not get them otherwise. Returns true if there were any.
+    /// Gives what waits for `from` to those of `receivers` that would not get it otherwise. Returns true if there was anything.
     ///
-    /// They become new notifications, because a receiver acknowledges all earlier ones with each.
+    /// They get new notifications, because a receiver acknowledges all earlier ones with each. They learn of firing alerts anyway, so
+    /// besides the matches they get only the alerts that have ended, all at once.
     pub fn pass_on(&mut self, from: &Destination, receivers: &[&str]) -> bool {
-        let mut passed = Vec::new();
-        for old in self.outbox.iter_mut().filter(|it| it.owed.contains(from) && it.has_matches()) {
-            let served = &old.served | &old.owed;
-            let receivers = receivers.iter().map(|&name| Destination::Receiver(name.into()));
-            let owed = BTreeSet::from_iter(receivers.filter(|receiver| !served.contains(receiver)));
-            if !owed.is_empty() {
-                self.generation += 1;
+        let firing = BTreeSet::from_iter(self.firing().map(|alert| alert.labels.clone()));
+        let receivers = BTreeSet::from_iter(receivers.iter().map(|&name| Destination::Receiver(name.into())));
+        let (mut passed, mut changes, mut uninformed) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+        for old in self.outbox.iter_mut().filter(|it| it.owed.contains(from)) {
+            let lacking = &(&receivers - &old.addressees) - &old.owed;
+            if lacking.is_empty() {
+                continue;
+            }
+            old.addressees.extend(lacking.iter().cloned());
+            if old.transitions.iter().any(|transition| transition.change == Change::Matched) {
                 old.owed.remove(from);
-                old.served.extend(owed.iter().cloned());
-                passed.push(Notification { sequence: self.generation, owed, served, ..old.clone() });
+                passed.push(Notification { owed: lacking, ..old.clone() });
+            } else {
+                uninformed.extend(lacking);
+                for new in old.transitions.iter().filter(|it| it.change.is_notified()) {
+                    changes.entry(&new.alert.labels).or_insert([new; 2])[1] = new;
+                }
             }
         }
-        let is_changed = !passed.is_empty();
+        changes.retain(|labels, [_, last]| last.change == Change::Resolved && !firing.contains(*labels));
+        if !changes.is_empty() {
+            let (at, transitions) =
+                (self.evaluated_at.max(self.notified_at), changes.into_values().flatten().cloned().collect());
+            passed.push(Notification { sequence: 0, at, transitions, owed: uninformed, addressees: receivers });
+        }
+        let before = self.generation;
         self.outbox.retain(|notification| !notification.owed.is_empty());
-        self.outbox.extend(passed);
-        is_changed
+        for notification in passed {
+            self.generation += 1;
+            self.outbox.push(Notification { sequence: self.generation, ..notification });
+        }
+        self.generation > before
     }
 
     /// Returns the evaluation that ends the alerts of a deleted rule.
@@ -301,9 +315,7 @@ impl RuleState {
     /// Records that a destination needs no notification up to `sequence` any more.
     pub fn acknowledge(&mut self, destination: &Destination, sequence: u64) {
         for notification in self.outbox.iter_mut().filter(|notification| notification.sequence <= sequence) {
-            if notification.owed.remove(destination) && notification.has_matches() {
-                notification.served.insert(destination.clone());
-            }
+            notification.owed.remove(destination);
         }
         self.outbox.retain(|notification| !notification.owed.is_empty());
     }

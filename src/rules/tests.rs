@@ -200,12 +200,52 @@ fn waiting_matches_are_passed_on_once_and_only_to_receivers_that_lack_them() {
 }
 
 #[test]
+fn the_replacement_of_a_receiver_gets_the_alerts_that_have_ended_beside_those_that_fire() {
+    let (rule, ops) = (rule("expr: vector(1)"), Destination::Receiver("ops".into()));
+    let mut state = RuleState::new(rule.identity.clone());
+    evaluate(&mut state, &rule, 1, &["a", "c"]);
+    state.acknowledge(&ops, 1);
+    for (minute, apps) in [(2, &["b"][..]), (3, &["c"])] {
+        evaluate(&mut state, &rule, minute, apps);
+    }
+    assert!(state.pass_on(&ops, &["new"]) && !state.pass_on(&ops, &["new"]));
+    let sent = Message::next(&state, &Destination::Receiver("new".into()), ReceiverKind::Webhook).unwrap().alerts;
+    let ended = [AlertStatus::Resolved { at: 2 * MINUTE }, AlertStatus::Missed { resolved_at: 3 * MINUTE }];
+    assert_eq!(Vec::from_iter(sent.iter().map(|(_, status)| *status)), [ended[0], ended[1], AlertStatus::Unchanged]);
+}
+
+#[test]
+fn a_new_rule_waits_only_for_the_alerts_of_the_closest_rules_with_its_name_and_labels() {
+    let stored = |group: &str, own: &str| {
+        let yaml = format!("{{name: {group}, rules: [{{alert: A, expr: vector(1), {own}}}]}}");
+        StoredGroup::new(owned(&yaml), None, 0, vec![None])
+    };
+    let (chat, pager) = ("receivers: [chat]", "receivers: [pager], for: 1h");
+    let old =
+        [("a", chat), ("b", pager), ("c", chat)].map(|(name, own)| Rule::all_of(&stored(name, own)).unwrap().remove(0));
+    let others = Vec::from_iter(old.iter().map(|rule| {
+        let mut state = RuleState::new(rule.identity.clone());
+        evaluate(&mut state, rule, 0, &["a"]);
+        Predecessor::of(rule, Some(&state), 0, 0)
+    }));
+    for (own, expected) in
+        [(chat, &[0, 2][..]), (pager, &[1]), ("receivers: [other], for: 1h", &[1]), ("labels: {a: b}", &[])]
+    {
+        let mut new = stored("new", own);
+        new.take_over(None, &Predecessors { others: others.clone(), ..Predecessors::default() });
+        let ids = new.origins.remove(0).handover.map(|handover| handover.ids).unwrap_or_default();
+        assert_eq!(ids, Vec::from_iter(expected.iter().map(|at| old[*at].identity.id.clone())), "{own}");
+    }
+}
+
+#[test]
 fn the_alerts_of_a_silenced_rule_are_announced_by_an_heir_without_the_silence() {
     let rule = rule("expr: vector(1)");
     let (mut state, heir) = (RuleState::new(rule.identity.clone()), RuleState::new(rule.identity.clone()));
     state.rule.silence = Some(Silence { from: 0, until: 2_000 * MINUTE });
     evaluate(&mut state, &rule, 1_000, &["a"]);
-    assert!(state.moved_to(&heir).unwrap().needs_reminder(1_001 * MINUTE));
+    let moved = state.moved_to(&heir).unwrap();
+    assert!(moved.has_new_receiver(&["ops"]) && moved.former["ops"] == 1_000 * MINUTE);
     assert_eq!(state.moved_to(&state), None);
 }
 

@@ -290,7 +290,10 @@ async fn a_rule_that_moves_keeps_its_alert_its_incident_and_its_silence() {
     world.wait_for_state(1, "Failed", AlertState::Firing).await;
     world.run(&["rules", "silence", "tests", "second", "Failed", "--for", "1h", "--node", &node]).await;
     delete("second").await;
-    world.put_group(1, &group("third", &[rule])).await;
+    world.put_group(1, &group("third", &[rule.clone()])).await;
+    world.wait_for_state(1, "Failed", AlertState::Firing).await;
+    world.put_group(1, &group("first", &[rule])).await;
+    delete("third").await;
     assert!(world.wait_for_state(1, "Failed", AlertState::Firing).await.silenced_until.is_some());
 
     log(&world, 1, "db", "recovered").await;

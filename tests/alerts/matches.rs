@@ -63,7 +63,7 @@ async fn each_matching_record_is_notified_once_across_a_crash_grouped_and_at_a_l
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn log_text_stays_text_and_only_refusals_that_may_pass_are_retried() {
+async fn log_text_stays_text_and_a_rejected_notification_is_retried_until_it_holds_up_another() {
     const HOSTILE: &str = "``` <!channel> <https://evil.example|click> & {{ $value }} \"}],\"status\":\"resolved";
     let receivers = Receivers::start().await;
     let kinds = [("slack", "slack"), ("limited", "slack"), ("down", "slack"), ("strict", "webhook")];
@@ -84,13 +84,14 @@ async fn log_text_stays_text_and_only_refusals_that_may_pass_are_retried() {
 
     receivers.wait_for("down", |requests| requests.len() >= 3).await;
     assert_eq!(receivers.requests("limited").len(), 1, "it asked for a pause of ten minutes");
+    let refused = receivers.wait_for("strict", |requests| requests.len() > 3).await.remove(0);
+    push(&world, &[("db", 0, "click")]).await;
     wait_until("the refused notification is dropped", WAIT_TIMEOUT, async || {
         let (_, metrics) = world.exchange(1, Method::GET, "/metrics", "").await;
         let dropped = r#"millpond_notifications_total{receiver="strict",outcome="dropped"} 1"#;
         metrics.contains(dropped).then_some(()).ok_or(metrics)
     })
     .await;
-    let [refused, _, _] = &receivers.requests("strict")[..] else { panic!("each form is tried once") };
     assert_eq!(refused.body["status"], "firing");
     assert_eq!(refused.alerts()[0]["annotations"]["first"], HOSTILE);
 }
@@ -188,4 +189,31 @@ async fn a_silence_does_not_swallow_the_matches_that_were_collected_before_it() 
     push(&world, &[("db", 0, "panic 2")]).await;
     world.run(&["rules", "silence", "tests", "g", "Panic", "--for", "2h", "--node", &world.url(1)]).await;
     receivers.wait_for("hook", |all| notified(all, "Panic") == ["db: panic 1", "db: panic 2"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_silenced_match_does_not_delay_the_first_one_after_the_silence() {
+    let receivers = Receivers::start().await;
+    let world = single_node(&receivers.table("hook", "webhook")).await;
+    world.put_group(1, &json!({"name": "g", "interval": "1h", "rules": [{"alert": "Panic", "search": "panic"}]})).await;
+    world.run(&["rules", "silence", "tests", "g", "Panic", "--for", "2h", "--node", &world.url(1)]).await;
+    push(&world, &[("db", 0, "panic 1")]).await;
+    world.wait_for_state(1, "Panic", AlertState::Firing).await;
+    world.run(&["rules", "silence", "tests", "g", "Panic", "--end", "--node", &world.url(1)]).await;
+    push(&world, &[("db", 0, "panic 2")]).await;
+    receivers.wait_for_text("hook", "panic 2").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_waiting_matches_of_a_rule_that_moves_reach_its_new_receiver_with_their_lines() {
+    let receivers = Receivers::start().await;
+    receivers.set_reply("old", Reply::Status(503));
+    let world = single_node(&(receivers.table("old", "webhook") + &receivers.table("new", "webhook"))).await;
+    let named = |name: &str| group(name, &[json!({"alert": "Panic", "search": "panic", "receivers": [name]})]);
+    world.put_group(1, &named("old")).await;
+    push(&world, &[("db", 0, "panic 1")]).await;
+    receivers.wait_for("old", |all| !all.is_empty()).await;
+    world.put_group(1, &named("new")).await;
+    assert_eq!(world.exchange(1, Method::DELETE, &format!("{RULER_PATH}/tests/old"), "").await.0, 202);
+    receivers.wait_for_text("new", "panic 1").await;
 }

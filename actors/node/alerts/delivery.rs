@@ -54,6 +54,8 @@ struct Delivery {
     settings: Option<ReceiverSettings>,
     /// The number of responses with an error code that the current notification has had.
     error_codes: u32,
+    /// Set while the receiver rejects every form of the last notification. That is kept until it would hold up another.
+    is_kept: bool,
 }
 
 /// Every attempt at a request reads its lines and expands its templates again, so a tenant's retries have a budget.
@@ -76,7 +78,8 @@ impl Retry {
 /// Runs until the evaluator stops it. `changed` is notified when the rule's state changes.
 pub(super) async fn run(term: Arc<Term>, id: String, destination: Destination, changed: Arc<Notify>) {
     let (resend_at, (retry, form, settings, error_codes)) = (Instant::now(), Default::default());
-    let mut delivery = Delivery { term, id, destination, resend_at, retry, form, settings, error_codes };
+    let mut delivery =
+        Delivery { term, id, destination, resend_at, retry, form, settings, error_codes, is_kept: false };
     let mut pause = RetryPause::default();
     loop {
         match delivery.step().await {
@@ -85,7 +88,11 @@ pub(super) async fn run(term: Arc<Term>, id: String, destination: Destination, c
                 timeout_at(delivery.resend_at.max(Instant::now() + limits::RULE_RETRY.0), changed.notified()).await,
             ),
             Err(_) => {
-                sleep(pause.next()).await;
+                if delivery.is_kept {
+                    drop(timeout(pause.next(), changed.notified()).await);
+                } else {
+                    sleep(pause.next()).await;
+                }
                 if let Some(retry) = &delivery.retry {
                     retry.wait().await;
                 }
@@ -101,6 +108,7 @@ impl Delivery {
 
     /// Makes one attempt. Returns false if there was nothing to send.
     async fn step(&mut self) -> Result<bool, RuleFailure> {
+        self.is_kept = false;
         let is_due =
             |state: &RuleState| state.owed_to(&self.destination).next().is_some() || Instant::now() >= self.resend_at;
         // A decoded state is large, so none is kept while waiting for a turn.
@@ -123,8 +131,8 @@ impl Delivery {
         match outcome {
             Err(failure) if failure.is_transient() && !mutant!(DeliveryMarkedEarly) => {
                 self.term.metrics().notified(name, "failed", 1);
-                self.pass_on(&rule).await?;
                 self.drop_expired(&rule).await?;
+                self.pass_on(&rule).await?;
                 return Err(failure);
             }
             Err(failure) => self.term.dropped(&rule, &self.destination, 1, &failure.to_string()),
@@ -145,19 +153,18 @@ impl Delivery {
         }
     }
 
-    /// Gives the matches of a receiver that fails and has been replaced to the rule's present ones. Those learn of firing alerts anyway.
+    /// Gives what waits for a receiver that fails, and that the rule no longer has, to its present ones.
     async fn pass_on(&self, stored: &RuleIdentity) -> Result<(), RuleFailure> {
         let Destination::Receiver(name) = &self.destination else { return Ok(()) };
         let (table, config) =
             (self.term.alerts.table(&self.term.catalogue()).await?, self.term.alerts.context.config());
-        let (rule, settings) =
-            (table.rules.get(&self.id).map_or(stored, |rule| &rule.identity), &config.cluster.alerts);
+        let (rule, settings) = (table.continuing(stored).map_or(stored, |rule| &rule.identity), &config.cluster.alerts);
         let mut receivers = settings.selected(&rule.tenant, &rule.receivers);
         receivers.retain(|name| settings.receiver(&rule.tenant, name).is_some());
         if receivers.contains(&name.as_str()) {
             return Ok(());
         }
-        self.term.pass_on(rule, &self.destination, &receivers).await
+        self.term.pass_on(stored, &self.destination, &receivers).await
     }
 
     async fn drop_expired(&self, rule: &RuleIdentity) -> Result<(), RuleFailure> {
@@ -217,6 +224,8 @@ impl Delivery {
             self.leave_to_successors(&state.rule, name, &mut message).await?;
         }
         let sequence = message.sequence;
+        // Alertmanager gets all that it is owed at once, and the firing alerts again.
+        let is_last = receiver.kind != ReceiverKind::Alertmanager && state.owed_to(&self.destination).nth(1).is_none();
         if message.alerts.is_empty() {
             let done = if message.is_silenced { Done::Silenced } else { Done::Sent };
             return Ok(Some(Attempt { sequence, outcome: Ok(done) }));
@@ -232,6 +241,7 @@ impl Delivery {
         };
         let bytes = body.len() + further * ALERT_COST_BYTES + stored_bytes(&self.term.catalogue(), &self.id);
         let outcome = gate.send(&self.term, ReceiverRequest::post(receiver, key, body)).await;
+        self.is_kept = is_last && self.form == Form::Shortest && matches!(outcome, Err(SendError::Rejected(_)));
         let outcome = outcome.map(|()| Done::Sent).map_err(|error| self.on_error(&error));
         if outcome.is_err() {
             self.retry = Some(Retry { tenant: tenant.to_owned(), bytes, gate: Arc::clone(&gate) });
@@ -273,7 +283,7 @@ impl Delivery {
         receiver: &ReceiverSettings,
     ) -> Result<Option<Vec<u8>>, RuleFailure> {
         let alerts = &self.term.alerts;
-        let rule = alerts.table(&self.term.catalogue()).await?.rules.get(&self.id).cloned();
+        let rule = alerts.table(&self.term.catalogue()).await?.continuing(&state.rule).cloned();
         let unchanged = message.alerts.iter_mut().filter(|(_, status)| *status == AlertStatus::Unchanged);
         alerts.statuses.with(&self.id, |status| unchanged.for_each(|(alert, _)| status.refresh(alert)));
         let shown = if receiver.kind == ReceiverKind::Slack { limits::SLACK_ALERTS_MAX } else { usize::MAX };
@@ -339,7 +349,9 @@ impl Delivery {
         error.log(&self.term, &self.id, destination_name(&self.destination));
         self.error_codes += u32::from(matches!(error, SendError::ErrorCode { .. }));
         let is_refused = match error {
-            SendError::Rejected(_) if self.form == Form::Shortest => return RuleFailure::Permanent(error.to_string()),
+            SendError::Rejected(_) if self.form == Form::Shortest && !self.is_kept => {
+                return RuleFailure::Permanent(error.to_string());
+            }
             SendError::Rejected(_) => true,
             SendError::ErrorCode { .. } => self.error_codes.is_multiple_of(ERROR_CODES_PER_FORM),
             SendError::Status(_) | SendError::NoResponse(_) | SendError::NotConfigured | SendError::Template => false,

@@ -21,6 +21,10 @@ fn removed_rules(catalogue: &Catalogue, tenant: &str) -> Result<Vec<RemovedRules
     stored.map(|stored| Ok(stored?.value)).collect()
 }
 
+fn has_state(catalogue: &Catalogue, id: &str) -> bool {
+    catalogue.version_of::<RuleState>(id) > RaftIndex(0)
+}
+
 impl AlertsHandle {
     /// Returns the rules that matter when `group` is replaced with `new`, or deleted.
     pub(super) async fn predecessors(
@@ -58,10 +62,12 @@ impl AlertsHandle {
             Ok::<_, CatalogueError>(Predecessor::of(rule, state.as_ref(), through, now))
         };
         let earlier = if queries.is_empty() { Vec::new() } else { removed_rules(catalogue, tenant)? };
+        let mut earlier = Vec::from_iter(earlier.into_iter().flat_map(|rules| rules.needed(now)));
+        earlier.iter_mut().for_each(|rule| rule.active.retain(|id| has_state(catalogue, id)));
         Ok(Predecessors {
             removed: removed.iter().map(describe).collect::<Result<_, _>>()?,
             others: others.iter().map(describe).collect::<Result<_, _>>()?,
-            earlier: earlier.into_iter().flat_map(|rules| rules.needed(now)).collect(),
+            earlier,
         })
     }
 
@@ -145,17 +151,17 @@ impl Term {
         let cluster = self.alerts.context.state.cluster().current();
         let is_possible =
             cluster.version() >= ClusterVersion::RECOVERY && !self.alerts.is_from_wrong_clock(rule.origin.since);
-        (is_possible && cluster.catalogue().version_of::<RuleState>(&handover.id) > RaftIndex(0)).then_some(handover)
+        let has_state = |id: &String| has_state(cluster.catalogue(), id);
+        (is_possible && !has_state(&rule.identity.id) && handover.ids.iter().any(has_state)).then_some(handover)
     }
 
     /// Moves the state of a deleted rule to a rule that waits for it. Returns false if there is none.
     pub(super) async fn hand_over(&self, deleted: &RuleIdentity) -> Result<bool, RuleFailure> {
         let catalogue = self.catalogue();
         let table = self.alerts.table(&catalogue).await?;
-        let waits = |rule: &&Arc<Rule>| self.handover(rule).is_some_and(|it| it.id == deleted.id);
-        // Several may have its name and labels, and one with its query waits the longest.
-        let wait = |rule: &&Arc<Rule>| rule.origin.handover.as_ref().map(|it| it.until - rule.origin.since);
-        let Some(heir) = table.rules_of(&deleted.tenant).filter(waits).max_by_key(wait) else { return Ok(false) };
+        let waiting = table.rules_of(&deleted.tenant).filter_map(|rule| Some((rule, self.handover(rule)?)));
+        let closest = waiting.filter(|(_, it)| it.ids.contains(&deleted.id)).min_by_key(|(_, it)| it.difference);
+        let Some((heir, _)) = closest else { return Ok(false) };
         let (old, mut new) = (state_in(&catalogue, deleted)?, state_in(&catalogue, &heir.identity)?);
         new.value.rule = heir.identity.clone();
         let Some(moved) = old.value.moved_to(&new.value) else { return Ok(false) };

@@ -66,14 +66,9 @@ async fn follow(
         let (began, targets) = (Instant::now(), ends.borrow_and_update().clone());
         let mut failure = read(term, rule, &targets, &mut batch, state.resumes_at(&rule.origin)).await;
         let now = term.alerts.now();
-        let is_collecting = |at: i64| (0..rule.schedule.interval).contains(&(at - state.notified_at));
         let mut shards = (0..).map(ShardId).zip(targets.iter());
         let is_behind = shards.any(|(shard, end)| end.as_ref().is_ok_and(|end| batch.offset(shard) < *end));
-        // The matches that were collected when a silence began are not its business.
-        let before_silence = rule.identity.silence.filter(|it| it.covers(now)).map(|it| it.from - 1);
-        let before_silence =
-            before_silence.filter(|&at| state.notified_at < at && is_collecting(at) && batch.begins_before(at));
-        let is_due = !batch.is_empty() && (!is_collecting(now) || before_silence.is_some() && !is_behind);
+        let is_due = batch.due_at(rule, state.notified_at, now, is_behind).is_some();
         let is_checkpoint = batch.offsets != stored
             && (batch.is_empty() && stored_at.elapsed() >= limits::MATCH_CHECKPOINT_EVERY
                 || mutant!(MatchOffsetsStoredEarly));
@@ -106,8 +101,8 @@ async fn follow(
         }
         let (now, failing) = (term.alerts.now(), state.alerts.iter().filter(|alert| alert.is_failure()).cloned());
         let evaluated = if is_due {
-            let transitions =
-                batch.transitions(rule, is_after_quiet, before_silence.unwrap_or(now), &term.alerts.external());
+            let at = batch.due_at(rule, state.notified_at, now, is_behind).unwrap_or(now);
+            let transitions = batch.transitions(rule, is_after_quiet, at, &term.alerts.external());
             let alerts = transitions.iter().map(|transition| transition.alert.clone()).chain(failing).collect();
             Evaluated { at: now, alerts, offsets: Some(batch.offsets.clone()), transitions }
         } else if is_checkpoint {

@@ -67,7 +67,7 @@ pub(super) fn checkpoint(term: &Term) -> Option<i64> {
 /// Stores the progress of edited rules while others hold the checkpoint back. A new evaluator would repeat the past with the new rules.
 async fn store_progress(term: &Term, rules: &[Arc<Rule>]) {
     let covered = checkpoint(term).map_or(i64::MAX, |time| time + nanos(limits::RULE_INTERVAL_MIN));
-    for rule in rules {
+    for rule in rules.iter().filter(|rule| term.handover(rule).is_none()) {
         let at = progress(term, rule).0;
         let state = (at > covered).then(|| term.state(&rule.identity).ok()).flatten();
         let Some(state) = state.filter(|state| at > state.evaluated_at) else { continue };

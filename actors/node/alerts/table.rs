@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use millpond_core::cluster::Catalogue;
 use millpond_core::id::RaftIndex;
-use millpond_core::rules::rule::Rule;
+use millpond_core::rules::rule::{Rule, RuleIdentity};
 use millpond_core::rules::stored::{OwnedGroup, StoredGroup, tenant_prefix};
 
 use super::{AlertsHandle, RuleFailure};
@@ -62,6 +62,12 @@ impl RuleTable {
         let prefix = tenant_prefix(tenant);
         let rules = self.rules.range(prefix.clone()..).take_while(move |(id, _)| id.starts_with(&prefix));
         rules.map(|(_, rule)| rule).filter(move |rule| rule.identity.tenant == tenant)
+    }
+
+    /// Returns the rule whose texts and receivers apply to the notifications of `stored`: that itself, or its successor if it has moved.
+    pub(super) fn continuing<'a>(&'a self, stored: &'a RuleIdentity) -> Option<&'a Arc<Rule>> {
+        let is_moved = |rule: &&Arc<Rule>| rule.identity.name == stored.name && rule.origin.is_successor_of(&stored.id);
+        self.rules.get(&stored.id).or_else(|| self.rules_of(&stored.tenant).find(is_moved))
     }
 
     /// Compiles only the groups that have changed, or that have room now.

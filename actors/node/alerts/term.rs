@@ -14,8 +14,8 @@ use millpond_core::limits;
 use millpond_core::rules::alerts::{Change, Transition};
 use millpond_core::rules::message::ReceiverKind;
 use millpond_core::rules::rule::RuleIdentity;
-use millpond_core::rules::state::{Destination, Evaluated, RuleState};
-use millpond_core::rules::stored::{Checkpoint, Heartbeat};
+use millpond_core::rules::state::{Destination, Evaluated, RuleState, StateTooLarge};
+use millpond_core::rules::stored::{self, Checkpoint, Heartbeat};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -202,9 +202,10 @@ impl Term {
         }
         let (from, to) = (from.clone(), Vec::from_iter(to.iter().map(|&name| name.to_owned())));
         let pass_on = move |_: &ClusterState, state: &mut RuleState| {
-            Ok(state.pass_on(&from, &Vec::from_iter(to.iter().map(String::as_str))))
+            state.pass_on(&from, &Vec::from_iter(to.iter().map(String::as_str)));
+            stored::fits(state).then_some(()).ok_or_else(|| RuleFailure::Transient(StateTooLarge.to_string()))
         };
-        self.change(rule, (false, false), pass_on).await.map(drop)
+        self.change(rule, (false, false), pass_on).await
     }
 
     /// Edits a rule's state and commits it, within its tenant's quota if it `is_gaining`. A large one is edited on the tenant's workers.
