@@ -137,8 +137,8 @@ impl Pipeline {
     }
 
     /// Runs only the `redact` stages, for Kafka messages, which consumers must otherwise get back unchanged. The labels stay, because they
-    /// name the topic. If a stage's `match` may depend on other kinds of stage, it is checked on a copy that has passed them. A line may
-    /// grow to `line_max` bytes.
+    /// name the topic. A stage's `match` and `fields` may depend on other kinds of stage, so it also sees a copy that has passed them. A line
+    /// may grow to `line_max` bytes.
     pub fn redact(
         &self,
         streams: &[StreamRecords],
@@ -146,7 +146,10 @@ impl Pipeline {
         line_max: usize,
         pace: &Pace<'_>,
     ) -> Result<PipelineOutput, RunError> {
-        let last_match = self.stages.iter().rposition(|stage| stage.is_redaction() && stage.is_conditional());
+        let first_query = self.stages.iter().position(ConditionalStage::has_query).unwrap_or(usize::MAX);
+        let last_to_see_copy = self.stages.iter().enumerate().rposition(|(index, stage)| {
+            stage.is_redaction() && (stage.is_conditional() || stage.follows_secrets() && index > first_query)
+        });
         let context = || StageContext::new(&self.stages, bounds, pace);
         let mut contexts: Vec<_> = self.stages.iter().map(|_| (context(), context())).collect();
         let mut output = OutputStreams { extra_bytes: line_max - limits::LINE_BYTES_MAX, ..OutputStreams::default() };
@@ -158,16 +161,23 @@ impl Pipeline {
                 let encoding: Vec<_> =
                     record.record.metadata.extract_if(.., |(name, _)| describes_encoding(name)).collect();
                 record.sent_as = MessageValues::of(&record.record, &encoding);
-                let mut copy = last_match.map(|_| PipelineRecord::new(labels, sent));
+                let (mut copy, mut is_filtered) = (last_to_see_copy.map(|_| PipelineRecord::new(labels, sent)), false);
                 for (index, (stage, (context, copy_context))) in self.stages.iter().zip(&mut contexts).enumerate() {
                     if stage.is_redaction()
-                        && copy.as_mut().is_none_or(|copy| stage.matches(copy, copy_context))
-                        && stage.apply_unconditionally(&mut record, context) == Verdict::Drop
+                        && copy.as_ref().is_none_or(|it| is_filtered || stage.selects(&it.labels, copy_context))
                     {
-                        return Err(RunError::BinaryRefused);
+                        // The rest of a `match` cannot read such a message.
+                        if stage.refuses(&record) {
+                            return Err(RunError::BinaryRefused);
+                        }
+                        if is_filtered || copy.as_mut().is_none_or(|copy| stage.matches(copy, copy_context)) {
+                            let versions = copy.iter().flat_map(|copy| copy.earlier.iter().chain([&copy.record]));
+                            stage.redact_knowing(&mut record, versions.flat_map(|it| &it.metadata), context);
+                        }
                     }
-                    if let Some(copy) = copy.as_mut().filter(|_| Some(index) < last_match) {
-                        stage.apply(copy, copy_context);
+                    if let Some(copy) = copy.as_mut().filter(|_| Some(index) < last_to_see_copy) {
+                        // A query that filters the copy out leaves no fields, so no later `match` can be evaluated.
+                        is_filtered |= stage.apply(copy, copy_context) == Verdict::Drop && stage.has_query();
                     }
                 }
                 if pace.is_stopped() {

@@ -2,6 +2,7 @@
 
 use millpond_base::label::{Labels, NUMBER_MARK, SERVICE_LABEL, field_name, label_name, sent_name};
 use millpond_base::limits::LABEL_VALUE_BYTES_MAX;
+use millpond_base::limits::METADATA_FIELDS_MAX;
 use millpond_base::record::{Record, SharedText};
 use millpond_decode::normalize::{TextPairs, access_fields, finish_again, take_message_key};
 use millpond_decode::protocol::kafka::{SentAs, sent_as};
@@ -162,6 +163,21 @@ impl PipelineRecord {
             is_redacted: false,
             has_new_names: false,
         }
+    }
+
+    /// Runs work that sees further fields, and neither adds nor removes any.
+    pub(crate) fn with_fields<'f, T>(
+        &mut self,
+        fields: impl Iterator<Item = &'f (SharedText, SharedText)>,
+        work: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let own = self.record.metadata.len();
+        let further = fields.filter(|field| !self.record.metadata.contains(field));
+        let further = Vec::from_iter(further.take(METADATA_FIELDS_MAX).cloned());
+        self.record.metadata.extend(further);
+        let result = work(self);
+        self.record.metadata.truncate(own);
+        result
     }
 
     /// Returns the labels as they were before any query could copy a part of the line into them.

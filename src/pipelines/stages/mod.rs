@@ -11,7 +11,9 @@ mod split;
 mod steps;
 mod time;
 
-use millpond_base::label::Labels;
+use std::cell::LazyCell;
+
+use millpond_base::label::{Labels, field_name};
 use millpond_base::record::SharedText;
 use millpond_decode::protocol::TimestampBounds;
 use serde::de::DeserializeOwned;
@@ -70,6 +72,16 @@ trait Stage: Send + Sync + 'static {
 
     /// Returns true if it replaces the whole value of a field with this name.
     fn redacts(&self, _name: &str) -> bool {
+        false
+    }
+
+    /// Returns true if it has a name of several words, which may be the path to a member of a document.
+    fn has_paths(&self) -> bool {
+        false
+    }
+
+    /// Returns true if it does not accept a raw Kafka message.
+    fn refuses(&self, _message: &PipelineRecord) -> bool {
         false
     }
 
@@ -195,13 +207,29 @@ impl ConditionalStage {
         self.condition.is_some()
     }
 
+    pub(crate) fn has_query(&self) -> bool {
+        self.stage.query().is_some()
+    }
+
+    pub(crate) fn follows_secrets(&self) -> bool {
+        self.stage.follows_secrets()
+    }
+
+    pub(crate) fn selects(&self, labels: &Labels, context: &mut StageContext<'_>) -> bool {
+        self.condition.as_ref().is_none_or(|query| *context.selected.get(labels, || query.selects(labels)))
+    }
+
+    pub(crate) fn refuses(&self, message: &PipelineRecord) -> bool {
+        self.stage.refuses(message)
+    }
+
     /// If the condition cannot be evaluated, only a redaction runs.
     pub(crate) fn matches(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> bool {
         if !context.pace.step(record.record.line.len()) {
             return false;
         }
         let Some(query) = &self.condition else { return true };
-        if !context.selected.get(&record.labels, || query.selects(&record.labels)) {
+        if !self.selects(&record.labels, context) {
             return false;
         }
         let (mut state, may_drop) = (record.parsed, [DROP, SAMPLE].contains(&self.kind));
@@ -224,10 +252,45 @@ impl ConditionalStage {
     }
 
     pub(crate) fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
-        if self.matches(record, context) { self.apply_unconditionally(record, context) } else { Verdict::Keep }
+        let is_whole_document = record.message.as_ref().is_some_and(|name| name.key.is_empty());
+        if is_whole_document && self.is_redaction() && (self.is_conditional() || self.stage.has_paths()) {
+            self.redact_document(record, context);
+            return Verdict::Keep;
+        }
+        if self.matches(record, context) { self.stage.apply(record, context) } else { Verdict::Keep }
     }
 
-    pub(crate) fn apply_unconditionally(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
-        self.stage.apply(record, context)
+    /// Redacts a document that was too large to split or had no message, as if its members were fields like those of the sender's others.
+    fn redact_document(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) {
+        let members = LazyCell::new({
+            let line = record.record.line.clone();
+            move || split::members(line.as_str())
+        });
+        let is_read = |name: &str| {
+            let mut read = self.condition.iter().flat_map(|query| &query.steps).flat_map(|step| &step.names);
+            read.any(|read| *read == field_name(name))
+        };
+        let matches = self.matches(record, context)
+            || self.selects(&record.labels, context) && {
+                let read = members.iter().filter(|(name, _)| is_read(name.as_str()));
+                record.with_fields(read, |record| self.matches(record, context))
+            };
+        if matches {
+            // The stage finds the other names in the line.
+            let is_path = |name: &str| self.stage.redacts(name) && !name.split('.').any(|key| self.stage.redacts(key));
+            let all = self.stage.has_paths().then(|| &*members).into_iter().flatten();
+            self.redact_knowing(record, all.filter(|(name, _)| is_path(name.as_str())), context);
+        }
+    }
+
+    /// Redacts a record, and in it the values of the secret ones among `fields`, which it does not have.
+    pub(crate) fn redact_knowing<'f>(
+        &self,
+        record: &mut PipelineRecord,
+        fields: impl Iterator<Item = &'f (SharedText, SharedText)>,
+        context: &mut StageContext<'_>,
+    ) {
+        let secrets = fields.filter(|(name, _)| self.stage.redacts(name.as_str()));
+        record.with_fields(secrets, |record| self.stage.apply(record, context));
     }
 }

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use millpond_base::label::{Labels, field_name, sent_name};
 use millpond_base::level::LEVEL_FIELD;
-use millpond_base::limits::JSON_DEPTH_MAX;
+use millpond_base::limits::{JSON_DEPTH_MAX, LABEL_NAME_BYTES_MAX};
 use millpond_base::record::SharedText;
-use millpond_decode::normalize::{MemberRole, is_vague_message_key, role};
+use millpond_decode::normalize::{MemberRole, TextPairs, is_vague_message_key, role};
 use millpond_query::pipeline::PipelineInput;
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
@@ -162,6 +162,26 @@ pub(super) fn is_added(name: &str) -> bool {
 pub(super) fn has_members(input: &PipelineInput<'_>) -> bool {
     // `send` and the agent make that member a label.
     input.labels.get("level").is_some() || input.metadata.iter().any(|(name, _)| !is_added(name))
+}
+
+/// Returns the members of a document under the names with dots that they would have as fields.
+pub(super) fn members(document: &str) -> TextPairs {
+    let (mut members, mut objects) = (TextPairs::new(), Vec::new());
+    objects.extend(serde_json::from_str::<Map<_, _>>(document).ok().map(|object| (String::new(), object)));
+    while let Some((path, object)) = objects.pop() {
+        // No field has a longer name, and a path is copied for each member.
+        for (key, value) in object.into_iter().filter(|(key, _)| path.len() + key.len() <= LABEL_NAME_BYTES_MAX) {
+            let name = format!("{path}{key}");
+            match value {
+                Value::Object(inner) => objects.push((name + ".", inner)),
+                Value::String(text) => members.push((name.into(), text.into())),
+                Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) => {
+                    members.push((name.into(), value.to_string().into()))
+                }
+            }
+        }
+    }
+    members
 }
 
 /// Rebuilds the document. A name with dots may have been one key or several, so it becomes both.

@@ -241,6 +241,43 @@ fn a_kafka_message_is_only_redacted_but_a_match_still_sees_the_earlier_stages() 
 }
 
 #[test]
+fn a_kafka_message_loses_the_secrets_that_the_whole_pipeline_would_not_store() {
+    let redact = |stages: &str, line| {
+        let output =
+            pipeline(stages).redact(&stream(&[line], &[]), &BOUNDS, limits::LINE_BYTES_MAX, &Pace::unlimited());
+        output.map(|output| shown(&output).remove(0))
+    };
+    let filter =
+        "{kind='logql', query='| logfmt | level!=`debug`'}, {kind='redact', fields=['pin'], match='| team=`pay`'}";
+    let parser = "{kind='logql', query='| pattern `login <user> <pin>`'}, {kind='redact', fields=['pin']}";
+    for (stages, line, end) in [
+        (filter, "level=debug team=pay pin=1234", "pin=[REDACTED] |"),
+        (filter, "level=info team=web pin=1234", "pin=1234 |"),
+        (parser, "login ann 1234", "login ann [REDACTED] |"),
+    ] {
+        let stored = redact(stages, line).unwrap();
+        assert!(stored.contains(end) && !stored.contains("user="), "{stored}");
+    }
+    let refusing = |condition| format!("{{kind='redact', fields=['pin'], refuse_binary=true, match='{condition}'}}");
+    assert_eq!(redact(&refusing("| logfmt | team=`pay`"), "\x06pay"), Err(RunError::BinaryRefused));
+    assert!(redact(&refusing("{app=`other`}"), "\x06pay").is_ok());
+}
+
+#[test]
+fn a_document_that_stays_whole_is_redacted_like_one_that_is_split() {
+    let large = format!(r#""message":"failed","trace":"{}","#, "at line ".repeat(10_000));
+    for stage in ["fields=['user.ssn']", "fields=['user_ssn']", "fields=['ssn'], match='| user_team=`pay`'"] {
+        for start in [r#""message":"paid","#, "", &large] {
+            let document = format!(r#"{{{start}"user":{{"ssn":"123-45-6789","team":"pay"}}}}"#);
+            let stored = shown(&run_decoded(&format!("{{kind='redact', {stage}}}"), &document)).remove(0);
+            assert!(!stored.contains("6789") && stored.contains("pay"), "{stage}: {stored}");
+        }
+    }
+    let other = run_decoded("{kind='redact', fields=['ssn'], match='| team=`pay`'}", r#"{"ssn":"6789","team":"web"}"#);
+    assert!(shown(&other)[0].contains("6789"));
+}
+
+#[test]
 fn a_binary_kafka_value_is_redacted_once_in_whichever_encoding_its_secret_is() {
     let stages = r"{kind='redact', builtin=['email'], fields=['contraseña'], patterns=['user=(?P<secret>\p{L}+)'], with='<no more>'}";
     let redacted = |text: &str, encoding: &str| {

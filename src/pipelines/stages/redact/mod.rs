@@ -73,6 +73,7 @@ pub(super) struct RedactStage {
     tokens: bool,
     patterns: Vec<SecretPattern>,
     keys: Option<SecretKeys>,
+    has_paths: bool,
     /// The fields and labels that are left as they are.
     exempt: Vec<String>,
     refuse_binary: bool,
@@ -101,14 +102,12 @@ impl Stage for RedactStage {
         let patterns =
             patterns.iter().map(|pattern| SecretPattern::new(pattern)).chain(of_tokens).collect::<Result<_, _>>()?;
         let keys = (!fields.is_empty()).then(|| SecretKeys::new(&fields)).transpose()?;
-        Ok(Self { cards, emails, tokens, patterns, keys, exempt, refuse_binary, with: with.into() })
+        let has_paths = fields.iter().any(|name| name.contains(['-', '_', '.']));
+        Ok(Self { cards, emails, tokens, patterns, keys, has_paths, exempt, refuse_binary, with: with.into() })
     }
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
         if self.has_binary(record) {
-            if self.refuse_binary {
-                return Verdict::Drop;
-            }
             record.failure = Some("a binary Kafka message may hide secrets");
         }
         if self.is_clean(record) && self.new_labels(record, &NOTHING_KNOWN, context).is_none() {
@@ -176,6 +175,14 @@ impl Stage for RedactStage {
 
     fn redacts(&self, name: &str) -> bool {
         self.is_secret_name(name.as_bytes()) && !self.is_exempt(name.as_bytes())
+    }
+
+    fn has_paths(&self) -> bool {
+        self.has_paths
+    }
+
+    fn refuses(&self, message: &PipelineRecord) -> bool {
+        self.refuse_binary && self.has_binary(message)
     }
 
     fn spares(&self, name: &str) -> bool {
