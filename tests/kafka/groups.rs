@@ -122,6 +122,8 @@ async fn a_stopped_group_gets_the_records_of_a_replaced_feed_and_of_a_cancellabl
     wait_for_group(&listener, "problems", 1).await;
     world.run(&["delete", r#"{kafka_topic="orders"} |= "error""#, "--since", "1h", "--yes", "--node", &node]).await;
     assert_eq!(committed(&mut connection, "problems").await, 1);
+    world.run(&["group", "reset", GROUP, "--to", "2h", "--topic", "problems", "--node", &node]).await;
+    assert_eq!(committed(&mut connection, "problems").await, 1);
     // The request does not hold back the readers of other topics.
     commit(&mut connection, "quiet", 0).await;
     wait_for_group(&listener, "quiet", 5).await;

@@ -148,6 +148,8 @@ impl KafkaHandle {
         target: LookupTarget,
     ) -> Result<Vec<i64>, String> {
         let reader = self.queries.consumer(group_scope(&group.tenant, &group.selector, &own_scope(None))?);
+        // A message that a delete request hides may come back.
+        let reader = reader.with_hidden_records();
         let topic = self.topic(catalogue, &group.tenant, name).await.map_err(|refusal| refusal.message)?;
         let (base, mut offsets) = (OffsetBase::of(catalogue).map_err(|error| error.to_string())?, Vec::new());
         for shard in (0..self.context.state.writable_shards()).map(ShardId) {
