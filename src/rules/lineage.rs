@@ -32,6 +32,8 @@ impl Lineage {
     }
 }
 
+/// The number of earlier rules that one knows to have continued.
+const ANCESTORS_MAX: usize = 8;
 /// The number of equally similar rules that a handover names.
 const HANDOVER_IDS_MAX: usize = 8;
 
@@ -95,7 +97,7 @@ pub struct Predecessor {
     /// A hash of the rule's id.
     id: u64,
     likeness: Likeness,
-    succeeds: Option<u64>,
+    succeeds: Vec<u64>,
     lineage: Lineage,
     /// Where a match rule has last notified.
     offsets: Option<Vec<u64>>,
@@ -122,7 +124,7 @@ impl Predecessor {
         Self {
             id: xxh3_64(origin.id.as_bytes()),
             likeness: *likeness,
-            succeeds: origin.succeeds,
+            succeeds: origin.succeeds.clone(),
             lineage: Lineage { first, ..origin.lineage() },
             offsets: state.and_then(|state| state.offsets.clone()).or_else(|| origin.offsets.clone()),
             notified_at: state.filter(|_| rule.is_match_rule()).map(|state| state.notified_at),
@@ -155,7 +157,7 @@ impl Predecessor {
     }
 
     pub fn has_successor_in(&self, group: &StoredGroup) -> bool {
-        group.origins.iter().any(|origin| origin.succeeds == Some(self.id))
+        group.origins.iter().any(|origin| origin.succeeds.first() == Some(&self.id))
     }
 
     /// Returns true for a match rule that was added just before this one is removed, and looked unrelated then.
@@ -230,7 +232,7 @@ impl Predecessors {
         let all = gone.chain(self.others.iter().map(|it| (it, false))).filter(|(it, _)| it.likeness.query == new.query);
         let mut candidates = Vec::from_iter(all);
         // A successor with other settings may notify other receivers.
-        let replaced = candidates.iter().filter_map(|(it, _)| Some((it.succeeds?, it.likeness.settings)));
+        let replaced = candidates.iter().filter_map(|(it, _)| Some((*it.succeeds.first()?, it.likeness.settings)));
         let replaced = BTreeSet::from_iter(replaced);
         candidates.retain(|(it, is_gone)| {
             if *is_gone {
@@ -264,7 +266,7 @@ impl Predecessors {
 impl RuleOrigin {
     /// Returns true if the rule has taken the place of the one with this id.
     pub fn is_successor_of(&self, id: &str) -> bool {
-        self.succeeds.is_some_and(|hash| hash == xxh3_64(id.as_bytes()))
+        self.succeeds.contains(&xxh3_64(id.as_bytes()))
     }
 }
 
@@ -284,7 +286,9 @@ impl StoredGroup {
                 for predecessor in replaced.clone().filter(|_| is_metric).chain(moved.iter().copied()) {
                     predecessor.leave_to(origin);
                 }
-                origin.succeeds = if let [only] = moved[..] { Some(only.id) } else { None };
+                if let [only] = moved[..] {
+                    origin.succeeds = [only.id].iter().chain(&only.succeeds).take(ANCESTORS_MAX).copied().collect();
+                }
                 origin.handover = predecessors.handover(likeness, origin.since).filter(|_| is_metric);
                 let namesakes = moved.iter().filter(|it| it.likeness.name == likeness.name);
                 origin.silence = origin.silence.or(namesakes.filter_map(|it| it.silence).max_by_key(|it| it.until));

@@ -34,7 +34,7 @@ pub struct Notification {
     /// Those of one evaluation. A reminder may have none.
     pub transitions: Vec<Transition>,
     pub owed: BTreeSet<Destination>,
-    /// All that it was ever owed to, which must not get it again if it is passed on.
+    /// Those that have it or wait for it, which must not get it again if it is passed on.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub addressees: BTreeSet<Destination>,
 }
@@ -232,6 +232,7 @@ impl RuleState {
     /// besides the matches they get only the alerts that have ended, all at once.
     pub fn pass_on(&mut self, from: &Destination, receivers: &[&str]) -> bool {
         let firing = BTreeSet::from_iter(self.firing().map(|alert| alert.labels.clone()));
+        self.former.retain(|name, _| !receivers.contains(&name.as_str()));
         let receivers = BTreeSet::from_iter(receivers.iter().map(|&name| Destination::Receiver(name.into())));
         let (mut passed, mut changes, mut uninformed) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
         for old in self.outbox.iter_mut().filter(|it| it.owed.contains(from)) {
@@ -242,6 +243,7 @@ impl RuleState {
             old.addressees.extend(lacking.iter().cloned());
             if old.transitions.iter().any(|transition| transition.change == Change::Matched) {
                 old.owed.remove(from);
+                old.addressees.remove(from);
                 passed.push(Notification { owed: lacking, ..old.clone() });
             } else {
                 uninformed.extend(lacking);

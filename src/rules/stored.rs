@@ -50,9 +50,9 @@ pub struct RuleOrigin {
     /// Set if the rule has predecessors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherited: Option<Lineage>,
-    /// A hash of the id of the one whose place it has taken, so that no third rule makes up for the same time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub succeeds: Option<u64>,
+    /// A hash of the id of the one whose place it has taken, so that no third rule makes up for the same time, and of those before.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub succeeds: Vec<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
 }
@@ -214,7 +214,7 @@ impl StoredGroup {
                     samples_id: None,
                     first_offset: None,
                     inherited: None,
-                    succeeds: None,
+                    succeeds: Vec::new(),
                     handover: None,
                 }
             })

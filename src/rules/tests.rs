@@ -196,7 +196,8 @@ fn waiting_matches_are_passed_on_once_and_only_to_receivers_that_lack_them() {
     assert!(!state.pass_on(&a, &["kept"]) && state.pass_on(&a, &["kept", "new"]));
     state.acknowledge(&new, 1);
     assert!(!state.pass_on(&b, &["kept", "new"]));
-    assert_eq!([a, b, kept, new].map(|it| state.owed_to(&it).count()), [0, 1, 0, 1]);
+    assert_eq!([&a, &b, &kept, &new].map(|it| state.owed_to(it).count()), [0, 1, 0, 1]);
+    assert!(state.pass_on(&new, &["a"]) && state.owed_to(&a).count() == 1);
 }
 
 #[test]
@@ -208,6 +209,8 @@ fn the_replacement_of_a_receiver_gets_the_alerts_that_have_ended_beside_those_th
     for (minute, apps) in [(2, &["b"][..]), (3, &["c"])] {
         evaluate(&mut state, &rule, minute, apps);
     }
+    // It may have been one of the rule's receivers before.
+    state.former.insert("new".into(), 0);
     assert!(state.pass_on(&ops, &["new"]) && !state.pass_on(&ops, &["new"]));
     let sent = Message::next(&state, &Destination::Receiver("new".into()), ReceiverKind::Webhook).unwrap().alerts;
     let ended = [AlertStatus::Resolved { at: 2 * MINUTE }, AlertStatus::Missed { resolved_at: 3 * MINUTE }];

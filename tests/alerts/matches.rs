@@ -207,13 +207,15 @@ async fn a_silenced_match_does_not_delay_the_first_one_after_the_silence() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_waiting_matches_of_a_rule_that_moves_reach_its_new_receiver_with_their_lines() {
     let receivers = Receivers::start().await;
-    receivers.set_reply("old", Reply::Status(503));
-    let world = single_node(&(receivers.table("old", "webhook") + &receivers.table("new", "webhook"))).await;
-    let named = |name: &str| group(name, &[json!({"alert": "Panic", "search": "panic", "receivers": [name]})]);
+    ["old", "down"].into_iter().for_each(|name| receivers.set_reply(name, Reply::Status(503)));
+    let world = single_node(&["old", "down", "new"].map(|name| receivers.table(name, "webhook")).concat()).await;
+    let named = |name: &str| group(name, &[json!({"alert": name, "search": "panic", "receivers": [name]})]);
     world.put_group(1, &named("old")).await;
     push(&world, &[("db", 0, "panic 1")]).await;
     receivers.wait_for("old", |all| !all.is_empty()).await;
-    world.put_group(1, &named("new")).await;
-    assert_eq!(world.exchange(1, Method::DELETE, &format!("{RULER_PATH}/tests/old"), "").await.0, 202);
+    for (from, to) in [("old", "down"), ("down", "new")] {
+        assert_eq!(world.exchange(1, Method::DELETE, &format!("{RULER_PATH}/tests/{from}"), "").await.0, 202);
+        world.put_group(1, &named(to)).await;
+    }
     receivers.wait_for_text("new", "panic 1").await;
 }

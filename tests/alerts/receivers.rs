@@ -95,3 +95,18 @@ async fn the_default_receiver_takes_the_place_of_one_that_is_removed() {
     log(&world, 1, "db", "failed").await;
     receivers.wait_for_text("new", "Failed").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn notifications_that_wait_for_their_turn_go_to_the_address_of_a_reload() {
+    let receivers = Receivers::start().await;
+    receivers.set_reply("hook", Reply::RetryAfter(600));
+    let table = receivers.table("hook", "webhook") + "pause = '10ms'";
+    let mut world = single_node(&table).await;
+    world.put_group(1, &group("g", &["A", "B"].map(|name| json!({"alert": name, "expr": "vector(1)"})))).await;
+    receivers.wait_for("hook", |all| !all.is_empty()).await;
+    world.wait_for_state(1, "B", AlertState::Firing).await;
+    world.cluster.set_cluster_settings(&table.replace("/hook", "/moved")).unwrap();
+    world.run(&["config", "reload", "--node", &world.url(1)]).await;
+    receivers.wait_for("moved", |all| all.len() == 2).await;
+    assert_eq!(receivers.requests("hook").len(), 1);
+}

@@ -217,7 +217,7 @@ impl Delivery {
         // A node that was deposed without noticing must not announce alerts that its successor has resolved.
         self.term.alerts.context.state.freshness().catch_up().await;
         let gate = ReceiverGate::of(&self.term, receiver);
-        let _turn = gate.turn(tenant).await;
+        let _turn = gate.turn(&self.term, tenant).await?;
         let Some(state) = self.state()? else { return Ok(None) };
         let Some(mut message) = Message::next(&state, &self.destination, receiver.kind) else { return Ok(None) };
         if receiver.kind == ReceiverKind::Alertmanager {

@@ -9,6 +9,7 @@ use serde_json::Value;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::RuleFailure;
 use super::budget::Budget;
 use super::term::Term;
 use crate::runtime::env::receivers::{ReceiverError, ReceiverRequest, ReceiverResponse};
@@ -37,7 +38,7 @@ pub(super) enum SendError {
 /// Paces the requests of all rules to one receiver.
 #[derive(Debug)]
 pub(super) struct ReceiverGate {
-    pause: Duration,
+    receiver: ReceiverSettings,
     requests: Arc<Semaphore>,
     /// A tenant's further requests wait here, so that another tenant's request is the next to get a turn.
     turns: TenantSlots,
@@ -50,7 +51,7 @@ pub(super) struct ReceiverGate {
 impl ReceiverGate {
     pub(super) fn of(term: &Term, receiver: &ReceiverSettings) -> Arc<Self> {
         let (mut gates, pause) = (lock_unpoisoned(&term.gates), receiver.pause());
-        if let Some(gate) = gates.get(receiver.name.as_str()).filter(|gate| gate.pause == pause) {
+        if let Some(gate) = gates.get(receiver.name.as_str()).filter(|gate| gate.receiver == *receiver) {
             return Arc::clone(gate);
         }
         // A receiver may hang on the alerts of one tenant only.
@@ -58,7 +59,8 @@ impl ReceiverGate {
         let (of_tenant, of_all) = if pause.is_zero() { (most, 2 * most) } else { (1, 1) };
         let (requests, turns) = (Arc::new(Semaphore::new(of_all)), TenantSlots::new(of_tenant));
         let (not_before, recovered) = (Mutex::new(Instant::now()), Notify::new());
-        let gate = Arc::new(Self { pause, requests, turns, not_before, retries: Budget::default(), recovered });
+        let retries = Budget::default();
+        let gate = Arc::new(Self { receiver: receiver.clone(), requests, turns, not_before, retries, recovered });
         gates.insert(receiver.name.to_string(), Arc::clone(&gate));
         gate
     }
@@ -70,19 +72,28 @@ impl ReceiverGate {
         *not_before
     }
 
-    /// Waits until a tenant may send a request.
-    pub(super) async fn turn(&self, tenant: &str) -> [OwnedSemaphorePermit; 2] {
-        let turn = self.turns.acquire(tenant).await;
-        let permit = Arc::clone(&self.requests).acquire_owned().await.expect("the semaphore is never closed");
-        sleep_until(self.hold(Duration::ZERO)).await;
-        [turn, permit]
+    /// Waits until a tenant may send a request. Fails if a reload changes the receiver meanwhile, so that none goes to its old address.
+    pub(super) async fn turn(&self, term: &Term, tenant: &str) -> Result<[OwnedSemaphorePermit; 2], RuleFailure> {
+        let mut config = term.alerts.context.config.subscribe();
+        let changed = async { drop(config.wait_for(|it| !it.cluster.alerts.receivers.contains(&self.receiver)).await) };
+        let turn = async {
+            let turn = self.turns.acquire(tenant).await;
+            let permit = Arc::clone(&self.requests).acquire_owned().await.expect("the semaphore is never closed");
+            sleep_until(self.hold(Duration::ZERO)).await;
+            [turn, permit]
+        };
+        tokio::select! {
+            biased;
+            () = changed => Err(RuleFailure::Transient("its settings have changed".to_owned())),
+            turn = turn => Ok(turn),
+        }
     }
 
     pub(super) async fn send(&self, term: &Term, request: ReceiverRequest) -> Result<(), SendError> {
         let error_key = request.receiver.error_key.clone();
         let response = timeout(limits::RECEIVER_DEADLINE, term.alerts.context.env.receivers.send(request)).await;
         let silent = |_| Err(ReceiverError { summary: "it did not respond in time", detail: String::new() });
-        self.hold(self.pause);
+        self.hold(self.receiver.pause());
         match response.unwrap_or_else(silent) {
             Ok(ReceiverResponse { status: 200..300, body, .. }) => {
                 error_key.map_or(Ok(()), |key| check_code(key, &body))

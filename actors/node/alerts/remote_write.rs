@@ -221,7 +221,7 @@ impl Job {
             return Err(RuleFailure::Permanent("the samples are too old".to_owned()));
         }
         let (gate, tenant) = (ReceiverGate::of(term, receiver), &self.metric.tenant);
-        let _turn = gate.turn(tenant).await;
+        let _turn = gate.turn(term, tenant).await?;
         let samples = self.samples(term, time).await?;
         let previous = match previous {
             Some(time) => self.samples(term, time).await?,

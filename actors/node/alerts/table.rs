@@ -66,8 +66,8 @@ impl RuleTable {
 
     /// Returns the rule whose texts and receivers apply to the notifications of `stored`: that itself, or its successor if it has moved.
     pub(super) fn continuing<'a>(&'a self, stored: &'a RuleIdentity) -> Option<&'a Arc<Rule>> {
-        let is_moved = |rule: &&Arc<Rule>| rule.identity.name == stored.name && rule.origin.is_successor_of(&stored.id);
-        self.rules.get(&stored.id).or_else(|| self.rules_of(&stored.tenant).find(is_moved))
+        let successors = self.rules_of(&stored.tenant).filter(|rule| rule.origin.is_successor_of(&stored.id));
+        self.rules.get(&stored.id).or_else(|| successors.min_by_key(|rule| rule.identity.name != stored.name))
     }
 
     /// Compiles only the groups that have changed, or that have room now.
