@@ -163,20 +163,17 @@ impl Pipeline {
                 record.sent_as = MessageValues::of(&record.record, &encoding);
                 let (mut copy, mut is_filtered) = (last_to_see_copy.map(|_| PipelineRecord::new(labels, sent)), false);
                 for (index, (stage, (context, copy_context))) in self.stages.iter().zip(&mut contexts).enumerate() {
-                    if stage.is_redaction()
-                        && copy.as_ref().is_none_or(|it| is_filtered || stage.selects(&it.labels, copy_context))
-                    {
+                    if stage.is_redaction() && copy.as_ref().is_none_or(|it| stage.selects(&it.labels, copy_context)) {
                         // The rest of a `match` cannot read such a message.
                         if stage.refuses(&record) {
                             return Err(RunError::BinaryRefused);
                         }
                         if is_filtered || copy.as_mut().is_none_or(|copy| stage.matches(copy, copy_context)) {
-                            let versions = copy.iter().flat_map(|copy| copy.earlier.iter().chain([&copy.record]));
-                            stage.redact_knowing(&mut record, versions.flat_map(|it| &it.metadata), context);
+                            stage.redact_message(&mut record, (copy.as_ref(), &self.stages[..index]), context);
                         }
                     }
                     if let Some(copy) = copy.as_mut().filter(|_| Some(index) < last_to_see_copy) {
-                        // A query that filters the copy out leaves no fields, so no later `match` can be evaluated.
+                        // A query that filters the copy out leaves no fields, so only the selector of a later `match` can be evaluated.
                         is_filtered |= stage.apply(copy, copy_context) == Verdict::Drop && stage.has_query();
                     }
                 }

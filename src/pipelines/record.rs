@@ -2,7 +2,6 @@
 
 use millpond_base::label::{Labels, NUMBER_MARK, SERVICE_LABEL, field_name, label_name, sent_name};
 use millpond_base::limits::LABEL_VALUE_BYTES_MAX;
-use millpond_base::limits::METADATA_FIELDS_MAX;
 use millpond_base::record::{Record, SharedText};
 use millpond_decode::normalize::{TextPairs, access_fields, finish_again, take_message_key};
 use millpond_decode::protocol::kafka::{SentAs, sent_as};
@@ -31,6 +30,8 @@ pub(crate) struct PipelineRecord {
     pub(crate) parsed: ParseState,
     pub(crate) message: Option<MessageName>,
     pub(crate) sent_as: MessageValues,
+    /// Values in the line that the next redaction would replace if they were fields.
+    pub(crate) unstored_secrets: Vec<SharedText>,
     pub(crate) is_redacted: bool,
     /// Set by a stage after which two fields may have the same name.
     pub(crate) has_new_names: bool,
@@ -158,26 +159,12 @@ impl PipelineRecord {
             failure: None,
             derived: Vec::new(),
             sent_as: MessageValues::default(),
+            unstored_secrets: Vec::new(),
             parsed: ParseState::default(),
             message: key.map(|key| MessageName::new(key, false)),
             is_redacted: false,
             has_new_names: false,
         }
-    }
-
-    /// Runs work that sees further fields, and neither adds nor removes any.
-    pub(crate) fn with_fields<'f, T>(
-        &mut self,
-        fields: impl Iterator<Item = &'f (SharedText, SharedText)>,
-        work: impl FnOnce(&mut Self) -> T,
-    ) -> T {
-        let own = self.record.metadata.len();
-        let further = fields.filter(|field| !self.record.metadata.contains(field));
-        let further = Vec::from_iter(further.take(METADATA_FIELDS_MAX).cloned());
-        self.record.metadata.extend(further);
-        let result = work(self);
-        self.record.metadata.truncate(own);
-        result
     }
 
     /// Returns the labels as they were before any query could copy a part of the line into them.

@@ -14,6 +14,7 @@ mod time;
 use std::cell::LazyCell;
 
 use millpond_base::label::{Labels, field_name};
+use millpond_base::limits::METADATA_FIELDS_MAX;
 use millpond_base::record::SharedText;
 use millpond_decode::protocol::TimestampBounds;
 use serde::de::DeserializeOwned;
@@ -262,35 +263,50 @@ impl ConditionalStage {
 
     /// Redacts a document that was too large to split or had no message, as if its members were fields like those of the sender's others.
     fn redact_document(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) {
-        let members = LazyCell::new({
-            let line = record.record.line.clone();
-            move || split::members(line.as_str())
-        });
-        let is_read = |name: &str| {
+        let line = record.record.line.clone();
+        let members = LazyCell::new(|| split::members(&line));
+        let is_read = |(name, _): &&(SharedText, SharedText)| {
             let mut read = self.condition.iter().flat_map(|query| &query.steps).flat_map(|step| &step.names);
-            read.any(|read| *read == field_name(name))
+            read.any(|read| *read == field_name(name.as_str()))
         };
+        // The condition cannot be evaluated if the document was cut.
         let matches = self.matches(record, context)
-            || self.selects(&record.labels, context) && {
-                let read = members.iter().filter(|(name, _)| is_read(name.as_str()));
-                record.with_fields(read, |record| self.matches(record, context))
-            };
+            || self.selects(&record.labels, context)
+                && members.as_ref().is_none_or(|members| {
+                    let mut split = PipelineRecord::new(&record.labels, &record.record);
+                    split.record.metadata.extend(members.iter().filter(is_read).take(METADATA_FIELDS_MAX).cloned());
+                    self.matches(&mut split, context)
+                });
         if matches {
-            // The stage finds the other names in the line.
-            let is_path = |name: &str| self.stage.redacts(name) && !name.split('.').any(|key| self.stage.redacts(key));
-            let all = self.stage.has_paths().then(|| &*members).into_iter().flatten();
-            self.redact_knowing(record, all.filter(|(name, _)| is_path(name.as_str())), context);
+            let members = self.stage.has_paths().then(|| members.as_ref()).flatten();
+            self.redact_knowing(record, members.into_iter().flatten(), context);
         }
     }
 
-    /// Redacts a record, and in it the values of the secret ones among `fields`, which it does not have.
-    pub(crate) fn redact_knowing<'f>(
+    /// Redacts a raw Kafka message. `copy` has passed the `earlier` stages, unless one has filtered it out.
+    pub(crate) fn redact_message(
+        &self,
+        message: &mut PipelineRecord,
+        (copy, earlier): (Option<&PipelineRecord>, &[Self]),
+        context: &mut StageContext<'_>,
+    ) {
+        let is_parsed =
+            || earlier.iter().filter_map(|it| it.stage.query()).flat_map(|it| &it.steps).any(|it| it.is_json);
+        let members = (self.stage.has_paths() && is_parsed()).then(|| split::members(&message.record.line)).flatten();
+        let versions = copy.into_iter().flat_map(|copy| copy.earlier.iter().chain([&copy.record]));
+        let parsed = versions.flat_map(|version| &version.metadata);
+        self.redact_knowing(message, members.iter().flatten().chain(parsed), context);
+    }
+
+    /// Redacts a record, and in its line the values of the secret ones among `fields`, which it does not have.
+    fn redact_knowing<'f>(
         &self,
         record: &mut PipelineRecord,
         fields: impl Iterator<Item = &'f (SharedText, SharedText)>,
         context: &mut StageContext<'_>,
     ) {
         let secrets = fields.filter(|(name, _)| self.stage.redacts(name.as_str()));
-        record.with_fields(secrets, |record| self.stage.apply(record, context));
+        record.unstored_secrets = secrets.map(|(_, value)| value.clone()).collect();
+        self.stage.apply(record, context);
     }
 }

@@ -1,6 +1,7 @@
 //! What `| json` needs to know of a record that its sender has already split into a message and fields.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use millpond_base::label::{Labels, field_name, sent_name};
 use millpond_base::level::LEVEL_FIELD;
@@ -9,6 +10,7 @@ use millpond_base::record::SharedText;
 use millpond_decode::normalize::{MemberRole, TextPairs, is_vague_message_key, role};
 use millpond_query::pipeline::PipelineInput;
 use serde::Deserialize as _;
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 use super::ConditionalStage;
@@ -164,24 +166,24 @@ pub(super) fn has_members(input: &PipelineInput<'_>) -> bool {
     input.labels.get("level").is_some() || input.metadata.iter().any(|(name, _)| !is_added(name))
 }
 
-/// Returns the members of a document under the names with dots that they would have as fields.
-pub(super) fn members(document: &str) -> TextPairs {
-    let (mut members, mut objects) = (TextPairs::new(), Vec::new());
-    objects.extend(serde_json::from_str::<Map<_, _>>(document).ok().map(|object| (String::new(), object)));
+/// Returns the members of a document under the names with dots that they would have as fields, or `None` if it is not JSON. Each value is a
+/// slice of the document, so a string keeps its escapes.
+pub(super) fn members(document: &SharedText) -> Option<TextPairs> {
+    let (mut members, mut objects) = (TextPairs::new(), vec![(String::new(), document.as_str())]);
     while let Some((path, object)) = objects.pop() {
+        let object = serde_json::from_str::<BTreeMap<String, &RawValue>>(object).ok()?;
         // No field has a longer name, and a path is copied for each member.
         for (key, value) in object.into_iter().filter(|(key, _)| path.len() + key.len() <= LABEL_NAME_BYTES_MAX) {
-            let name = format!("{path}{key}");
-            match value {
-                Value::Object(inner) => objects.push((name + ".", inner)),
-                Value::String(text) => members.push((name.into(), text.into())),
-                Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) => {
-                    members.push((name.into(), value.to_string().into()))
-                }
+            let (name, text) = (format!("{path}{key}"), value.get());
+            if text.starts_with('{') {
+                objects.push((name + ".", text));
+            } else {
+                let text = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(text);
+                members.push((name.into(), SharedText::within(document.buffer(), text)));
             }
         }
     }
-    members
+    Some(members)
 }
 
 /// Rebuilds the document. A name with dots may have been one key or several, so it becomes both.

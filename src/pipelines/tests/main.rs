@@ -250,10 +250,16 @@ fn a_kafka_message_loses_the_secrets_that_the_whole_pipeline_would_not_store() {
     let filter =
         "{kind='logql', query='| logfmt | level!=`debug`'}, {kind='redact', fields=['pin'], match='| team=`pay`'}";
     let parser = "{kind='logql', query='| pattern `login <user> <pin>`'}, {kind='redact', fields=['pin']}";
+    let path = "{kind='logql', query='| json | level!=`debug`'}, {kind='redact', fields=['db_pin']}";
     for (stages, line, end) in [
         (filter, "level=debug team=pay pin=1234", "pin=[REDACTED] |"),
         (filter, "level=info team=web pin=1234", "pin=1234 |"),
+        (&filter.replace("| team=`pay`", "{app=`other`}"), "level=debug team=pay pin=1234", "pin=1234 |"),
         (parser, "login ann 1234", "login ann [REDACTED] |"),
+        (parser, "login 1 1", "login 1 [REDACTED] |"),
+        (&format!("{{kind='redact', patterns=['ann']}}, {parser}"), "login ann 1234", "[REDACTED] [REDACTED] |"),
+        (path, r#"{"db":{"pin":"a\u0026b"},"level":"debug"}"#, r#"{"db":{"pin":"[REDACTED]"},"level":"debug"}"#),
+        (path, r#"{"db":{"pin":{"a":0}},"retries":0}"#, r#"{"db":{"pin":{"a":"[REDACTED]"}},"retries":0}"#),
     ] {
         let stored = redact(stages, line).unwrap();
         assert!(stored.contains(end) && !stored.contains("user="), "{stored}");
@@ -273,6 +279,10 @@ fn a_document_that_stays_whole_is_redacted_like_one_that_is_split() {
             assert!(!stored.contains("6789") && stored.contains("pay"), "{stage}: {stored}");
         }
     }
+    let count = run_decoded("{kind='redact', fields=['user.id']}", r#"{"user":{"id":0},"exit":0}"#);
+    assert_eq!(only_line(&count), Some(r#"{"user":{"id":"[REDACTED]"},"exit":0}"#));
+    let cut = format!(r#"{{"ssn":"6789","team":"pay","trace":"{}"}}"#, "at line ".repeat(40_000));
+    assert!(!shown(&run_decoded("{kind='redact', fields=['ssn'], match='| team=`pay`'}", &cut))[0].contains("6789"));
     let other = run_decoded("{kind='redact', fields=['ssn'], match='| team=`pay`'}", r#"{"ssn":"6789","team":"web"}"#);
     assert!(shown(&other)[0].contains("6789"));
 }
