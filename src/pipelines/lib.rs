@@ -152,6 +152,7 @@ impl Pipeline {
         });
         let context = || StageContext::new(&self.stages, bounds, pace);
         let mut contexts: Vec<_> = self.stages.iter().map(|_| (context(), context())).collect();
+        contexts.iter_mut().for_each(|(_, of_copy)| of_copy.keeps_all = true);
         let mut output = OutputStreams { extra_bytes: line_max - limits::LINE_BYTES_MAX, ..OutputStreams::default() };
         let mut counts = PipelineCounts::default();
         for StreamRecords { labels, records } in streams {
@@ -161,20 +162,19 @@ impl Pipeline {
                 let encoding: Vec<_> =
                     record.record.metadata.extract_if(.., |(name, _)| describes_encoding(name)).collect();
                 record.sent_as = MessageValues::of(&record.record, &encoding);
-                let (mut copy, mut is_filtered) = (last_to_see_copy.map(|_| PipelineRecord::new(labels, sent)), false);
+                let mut copy = last_to_see_copy.map(|_| PipelineRecord::new(labels, sent));
                 for (index, (stage, (context, copy_context))) in self.stages.iter().zip(&mut contexts).enumerate() {
                     if stage.is_redaction() && copy.as_ref().is_none_or(|it| stage.selects(&it.labels, copy_context)) {
                         // The rest of a `match` cannot read such a message.
                         if stage.refuses(&record) {
                             return Err(RunError::BinaryRefused);
                         }
-                        if is_filtered || copy.as_mut().is_none_or(|copy| stage.matches(copy, copy_context)) {
+                        if copy.as_mut().is_none_or(|copy| stage.matches(copy, copy_context)) {
                             stage.redact_message(&mut record, (copy.as_ref(), &self.stages[..index]), context);
                         }
                     }
                     if let Some(copy) = copy.as_mut().filter(|_| Some(index) < last_to_see_copy) {
-                        // A query that filters the copy out leaves no fields, so only the selector of a later `match` can be evaluated.
-                        is_filtered |= stage.apply(copy, copy_context) == Verdict::Drop && stage.has_query();
+                        stage.apply(copy, copy_context);
                     }
                 }
                 if pace.is_stopped() {

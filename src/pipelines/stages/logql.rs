@@ -66,7 +66,8 @@ impl Stage for LogQlStage {
             };
             (line, metadata, labels(&record.labels, &output.fields), failure, (*state, take(copied), take(removed)))
         };
-        let Some((line, metadata, labels, failure, notes)) = self.0.run(record, record.parsed, read) else {
+        let Some((line, metadata, labels, failure, notes)) = self.0.run(record, record.parsed, context.keeps_all, read)
+        else {
             return Verdict::Drop;
         };
         let (state, mut copied, removed) = notes;

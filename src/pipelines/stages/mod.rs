@@ -111,6 +111,8 @@ pub(crate) struct StageContext<'a> {
     pace: &'a Pace<'a>,
     /// Whether any stage of the pipeline follows secrets.
     keeps_earlier: bool,
+    /// Whether the records are stored even if a filter drops them, so that a redaction needs their fields.
+    pub(crate) keeps_all: bool,
     /// Whether the selector of `match` selects the previous record's stream.
     selected: LabelsMemo<bool>,
     /// For a stage that maps labels to labels. `None` stands for unchanged ones.
@@ -126,6 +128,7 @@ impl<'a> StageContext<'a> {
             bounds,
             pace,
             keeps_earlier,
+            keeps_all: false,
             selected: LabelsMemo(None),
             relabelled: LabelsMemo(None),
             names: Vec::new(),
@@ -283,7 +286,7 @@ impl ConditionalStage {
         }
     }
 
-    /// Redacts a raw Kafka message. `copy` has passed the `earlier` stages, unless one has filtered it out.
+    /// Redacts a raw Kafka message. `copy` has passed the `earlier` stages.
     pub(crate) fn redact_message(
         &self,
         message: &mut PipelineRecord,

@@ -256,6 +256,8 @@ fn a_kafka_message_loses_the_secrets_that_the_whole_pipeline_would_not_store() {
         (filter, "level=info team=web pin=1234", "pin=1234 |"),
         (&filter.replace("| team=`pay`", "{app=`other`}"), "level=debug team=pay pin=1234", "pin=1234 |"),
         (parser, "login ann 1234", "login ann [REDACTED] |"),
+        (filter, "level=debug team=web pin=1234", "pin=1234 |"),
+        (&parser.replace("| pattern", "!= `ann` | pattern"), "login ann 1234", "login ann [REDACTED] |"),
         (parser, "login 1 1", "login 1 [REDACTED] |"),
         (&format!("{{kind='redact', patterns=['ann']}}, {parser}"), "login ann 1234", "[REDACTED] [REDACTED] |"),
         (path, r#"{"db":{"pin":"a\u0026b"},"level":"debug"}"#, r#"{"db":{"pin":"[REDACTED]"},"level":"debug"}"#),
