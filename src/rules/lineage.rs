@@ -96,8 +96,9 @@ impl Likeness {
 pub struct Predecessor {
     /// A hash of the rule's id.
     id: u64,
-    likeness: Likeness,
-    succeeds: Vec<u64>,
+    pub likeness: Likeness,
+    succeeds: Option<u64>,
+    ancestors: Vec<u64>,
     lineage: Lineage,
     /// Where a match rule has last notified.
     offsets: Option<Vec<u64>>,
@@ -124,7 +125,8 @@ impl Predecessor {
         Self {
             id: xxh3_64(origin.id.as_bytes()),
             likeness: *likeness,
-            succeeds: origin.succeeds.clone(),
+            succeeds: origin.succeeds,
+            ancestors: origin.ancestors.clone(),
             lineage: Lineage { first, ..origin.lineage() },
             offsets: state.and_then(|state| state.offsets.clone()).or_else(|| origin.offsets.clone()),
             notified_at: state.filter(|_| rule.is_match_rule()).map(|state| state.notified_at),
@@ -157,12 +159,12 @@ impl Predecessor {
     }
 
     pub fn has_successor_in(&self, group: &StoredGroup) -> bool {
-        group.origins.iter().any(|origin| origin.succeeds.first() == Some(&self.id))
+        group.origins.iter().any(|origin| origin.succeeds == Some(self.id))
     }
 
     /// Returns true for a match rule that was added just before this one is removed, and looked unrelated then.
     pub fn has_heir(&self, Rule { origin, likeness, .. }: &Rule) -> bool {
-        likeness.query == self.likeness.query
+        (likeness.query == self.likeness.query || likeness.alerts == self.likeness.alerts)
             && self.is_recent(origin.since)
             && origin.offsets.as_deref().is_some_and(|own| self.rewind(own) != own)
     }
@@ -232,7 +234,7 @@ impl Predecessors {
         let all = gone.chain(self.others.iter().map(|it| (it, false))).filter(|(it, _)| it.likeness.query == new.query);
         let mut candidates = Vec::from_iter(all);
         // A successor with other settings may notify other receivers.
-        let replaced = candidates.iter().filter_map(|(it, _)| Some((*it.succeeds.first()?, it.likeness.settings)));
+        let replaced = candidates.iter().filter_map(|(it, _)| Some((it.succeeds?, it.likeness.settings)));
         let replaced = BTreeSet::from_iter(replaced);
         candidates.retain(|(it, is_gone)| {
             if *is_gone {
@@ -247,6 +249,15 @@ impl Predecessors {
         };
         let best = candidates.iter().map(rank).min();
         candidates.into_iter().filter(|it| Some(rank(it)) == best).map(|(it, _)| it).collect()
+    }
+
+    /// Returns the match rules that a new one may be an edit of: those that have just gone with its name and labels, and those that it
+    /// replaces in a group that `keeps_selector`.
+    fn edited(&self, new: Likeness, now: i64, keeps_selector: bool) -> impl Iterator<Item = &Predecessor> {
+        let is_gone = |it: &Predecessor| self.others.iter().all(|living| living.id != it.id);
+        let namesakes =
+            self.earlier.iter().filter(move |it| it.is_recent(now) && it.likeness.alerts == new.alerts && is_gone(it));
+        self.removed.iter().filter(move |_| keeps_selector).chain(namesakes).filter(|it| it.offsets.is_some())
     }
 
     /// Returns the handover of the alerts that a new metric rule would otherwise raise anew. A rule with its query alerts in its place
@@ -266,12 +277,12 @@ impl Predecessors {
 impl RuleOrigin {
     /// Returns true if the rule has taken the place of the one with this id.
     pub fn is_successor_of(&self, id: &str) -> bool {
-        self.succeeds.contains(&xxh3_64(id.as_bytes()))
+        self.ancestors.contains(&xxh3_64(id.as_bytes()))
     }
 }
 
 impl StoredGroup {
-    /// Links the rules that `old` lacks to their predecessors: those with their query, and for a metric rule all that it replaces.
+    /// Links the rules that `old` lacks to their predecessors: those with their query, and those that they replace.
     pub fn take_over(&mut self, old: Option<&Self>, predecessors: &Predecessors) {
         let OwnedGroup { selector, spec, .. } = &self.group;
         let old = old.filter(|old| old.group.selector == *selector);
@@ -279,6 +290,9 @@ impl StoredGroup {
         let (kept, mut removed): (Vec<_>, Vec<_>) = earlier.partition(|(_, it)| self.has_rule(&it.id));
         let replaced = predecessors.removed.iter().filter(|it| old.is_some() && it.offsets.is_none());
         let old_offset = old.map(|old| old.group.spec.query_offset).filter(|offset| *offset != spec.query_offset);
+        let added = spec.rules.iter().zip(&self.origins).filter(|(_, new)| kept.iter().all(|(_, it)| it.id != new.id));
+        let queries = BTreeSet::from_iter(added.map(|(rule, _)| Likeness::of(&self.group, rule).query));
+        let is_continued = |predecessor: &Predecessor| queries.contains(&predecessor.likeness.query);
         for (rule, origin) in spec.rules.iter().zip(&mut self.origins) {
             if kept.iter().all(|(_, it)| it.id != origin.id) {
                 let (is_metric, likeness) = (origin.offsets.is_none(), Likeness::of(&self.group, rule));
@@ -286,9 +300,14 @@ impl StoredGroup {
                 for predecessor in replaced.clone().filter(|_| is_metric).chain(moved.iter().copied()) {
                     predecessor.leave_to(origin);
                 }
-                if let [only] = moved[..] {
-                    origin.succeeds = [only.id].iter().chain(&only.succeeds).take(ANCESTORS_MAX).copied().collect();
-                }
+                origin.succeeds = if let [only] = moved[..] { Some(only.id) } else { None };
+                let edited = predecessors.edited(likeness, origin.since, old.is_some());
+                let edited = Vec::from_iter(edited.filter(|it| !is_metric && moved.is_empty() && !is_continued(it)));
+                edited.iter().for_each(|predecessor| predecessor.leave_to(origin));
+                let living = predecessors.others.iter().filter(|it| it.likeness.query == likeness.query);
+                let ancestors = moved.iter().copied().chain(edited).chain(living);
+                let ancestors = ancestors.flat_map(|it| [&it.id].into_iter().chain(&it.ancestors));
+                origin.ancestors = ancestors.take(ANCESTORS_MAX).copied().collect();
                 origin.handover = predecessors.handover(likeness, origin.since).filter(|_| is_metric);
                 let namesakes = moved.iter().filter(|it| it.likeness.name == likeness.name);
                 origin.silence = origin.silence.or(namesakes.filter_map(|it| it.silence).max_by_key(|it| it.until));

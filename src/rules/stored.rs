@@ -50,9 +50,12 @@ pub struct RuleOrigin {
     /// Set if the rule has predecessors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherited: Option<Lineage>,
-    /// A hash of the id of the one whose place it has taken, so that no third rule makes up for the same time, and of those before.
+    /// A hash of the id of the one whose place it has taken, so that no third rule makes up for the same time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub succeeds: Option<u64>,
+    /// Those of the rules that it stands for once they are deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub succeeds: Vec<u64>,
+    pub ancestors: Vec<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
 }
@@ -214,7 +217,8 @@ impl StoredGroup {
                     samples_id: None,
                     first_offset: None,
                     inherited: None,
-                    succeeds: Vec::new(),
+                    succeeds: None,
+                    ancestors: Vec::new(),
                     handover: None,
                 }
             })

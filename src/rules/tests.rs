@@ -752,3 +752,22 @@ fn a_relabelled_recording_rule_stores_its_samples_under_the_first_id() {
     assert_eq!(third.origins[0].samples_id(), first.origins[0].id);
     assert_eq!(StoredGroup::decode(&third.encode()), Ok(third));
 }
+
+#[test]
+fn a_match_rule_keeps_its_position_if_its_query_is_edited_together_with_its_name_or_its_group() {
+    let old = group_with(None, 1, &[("A", r#"{a="1"}"#)]);
+    let (id, gone) = (&old.origins[0].id, left_by(&old, 0, 9));
+    let (removed, earlier) = (
+        Predecessors { removed: gone.clone(), ..Predecessors::default() },
+        Predecessors { earlier: gone, ..Predecessors::default() },
+    );
+    for (name, before, predecessors, offset) in
+        [("B", Some(&old), &removed, 1), ("A", None, &earlier, 1), ("B", None, &earlier, 9)]
+    {
+        let mut new = group_with(before, 9, &[(name, r#"{a="1"} != "x""#)]);
+        new.take_over(before, predecessors);
+        assert_eq!((offset_of(&new), new.origins[0].is_successor_of(id)), (offset, offset == 1), "{name}");
+    }
+    let added = Rule::all_of(&group_with(None, 8, &[("A", r#"{a="2"}"#)])).unwrap().remove(0);
+    assert!(earlier.earlier[0].has_heir(&added));
+}

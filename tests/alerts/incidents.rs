@@ -209,9 +209,9 @@ async fn a_new_receiver_of_a_rule_learns_of_its_firing_alert_and_the_former_one_
     let world = single_node(&(receivers.table("old", "webhook") + &receivers.table("new", "webhook"))).await;
     let mut rule = failure_rule("Down", "db");
     log(&world, 1, "db", "failed").await;
-    for name in ["old", "new"] {
+    for (name, interval) in [("old", "1s"), ("new", "1d"), ("new", "1s")] {
         rule["receivers"] = json!([name]);
-        world.put_group(1, &group("g", &[rule.clone()])).await;
+        world.put_group(1, &json!({"name": "g", "interval": interval, "rules": [rule]})).await;
         receivers.wait_for_text(name, "Down").await;
     }
     log(&world, 1, "db", "recovered").await;
@@ -301,4 +301,23 @@ async fn a_rule_that_moves_keeps_its_alert_its_incident_and_its_silence() {
     assert_eq!(statuses(&requests, "Failed"), ["firing", "resolved"]);
     assert_eq!(requests[0].body["groupKey"], requests[1].body["groupKey"]);
     assert_eq!(world.wait_for_history(1, "Failed", "resolved").await, ["firing", "resolved"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_alert_that_ends_during_a_move_does_not_page_again() {
+    let receivers = Receivers::start().await;
+    let world = single_node(&receivers.table("hook", "webhook")).await;
+    let rules = [failure_rule("Failed", "db"), json!({"alert": "Last", "expr": failure_rule("", "web")["expr"]})];
+    log(&world, 1, "db", "failed").await;
+    world.put_group(1, &group("old", &rules[..1])).await;
+    receivers.wait_for_text("hook", "Failed").await;
+    world.put_group(1, &group("new", &rules)).await;
+    wait_for_time(now() + 2 * SECOND).await;
+    log(&world, 1, "db", "recovered").await;
+    receivers.wait_for_text("hook", "resolved").await;
+    assert_eq!(world.exchange(1, Method::DELETE, &format!("{RULER_PATH}/tests/old"), "").await.0, 202);
+    world.wait_for_rule(1, "Failed", |rule| rule.health == RuleHealth::Ok).await;
+    log(&world, 1, "web", "failed").await;
+    receivers.wait_for_text("hook", "Last").await;
+    assert_eq!(statuses(&receivers.requests("hook"), "Failed"), ["firing", "resolved"]);
 }

@@ -11,7 +11,7 @@ use millpond_core::cluster::Catalogue;
 use millpond_core::consensus::RaftRole;
 use millpond_core::id::{RaftIndex, ShardId};
 use millpond_core::rules::message::ReceiverKind;
-use millpond_core::rules::rule::RuleIdentity;
+use millpond_core::rules::rule::{Rule, RuleIdentity};
 use millpond_core::rules::state::{Destination, Evaluated, RuleState};
 use millpond_core::rules::stored::{Checkpoint, Heartbeat, StoredGroup};
 use millpond_core::{limits, mutant};
@@ -111,6 +111,7 @@ async fn forget_pending(term: &Term) {
 struct StateTasks {
     deliveries: BTreeMap<Destination, (Arc<Notify>, AbortOnDrop)>,
     retirement: Option<AbortOnDrop>,
+    reminder: Option<AbortOnDrop>,
     /// Set for a recording rule.
     recorder: Option<RuleIdentity>,
 }
@@ -239,7 +240,7 @@ impl Tasks {
         self.poller = table.rules.values().any(|rule| rule.is_match_rule()).then(|| poller.unwrap_or_else(poll));
     }
 
-    /// Returns true if the state is that of a deleted rule, and ready for the next step of [`retire`].
+    /// Returns true if the state is that of a deleted rule.
     fn reconcile_state(&mut self, state: &RuleState) -> bool {
         let (term, id) = (&self.term, &state.rule.id);
         // The table is at least as new as the state, and ids are never reused, so a missing rule was deleted.
@@ -247,14 +248,19 @@ impl Tasks {
         let mut wanted: BTreeSet<_> =
             state.outbox.iter().flat_map(|notification| notification.owed.iter().cloned()).collect();
         let (firing, config) = (state.firing().count() as u64, term.alerts.context.config());
+        let tasks = self.states.entry(id.clone()).or_default();
         if let Some(rule) = rule.filter(|_| firing > 0) {
             let (settings, tenant) = (&config.cluster.alerts, &rule.identity.tenant);
             let selected = settings.selected(tenant, &rule.identity.receivers);
             let names = settings.receivers_of(tenant).filter(|receiver| receiver.kind == ReceiverKind::Alertmanager);
             let names = names.map(|receiver| receiver.name.as_str()).filter(|name| selected.contains(name));
             wanted.extend(names.map(|name| Destination::Receiver(name.to_owned())));
+            let is_silenced = rule.identity.silence.is_some_and(|silence| silence.covers(term.alerts.now()));
+            let remind = || self.myself.spawn_task(remind(Arc::clone(term), Arc::clone(rule)));
+            // A failure is newer than the last evaluation, whose time a reminder has.
+            let is_due = state.has_new_receiver(&selected) && state.notified_at <= state.evaluated_at;
+            tasks.reminder = (is_due && !is_silenced).then(remind);
         }
-        let tasks = self.states.entry(id.clone()).or_default();
         tasks.deliveries.retain(|destination, _| wanted.contains(destination));
         for destination in wanted {
             let start = |destination: &Destination| {
@@ -271,14 +277,27 @@ impl Tasks {
         term.alerts
             .statuses
             .with(id, |status| status.counts = StateCounts { pending, firing, waiting: state.outbox.len() as u64 });
-        rule.is_none() && !self.table.suspended.contains(id) && (state.outbox.is_empty() || !state.alerts.is_empty())
+        rule.is_none() && !self.table.suspended.contains(id)
+    }
+}
+
+/// Tells a new receiver of the firing alerts without waiting for the next evaluation, which does so if this fails.
+async fn remind(term: Arc<Term>, rule: Arc<Rule>) {
+    let (rule, config) = (&rule.identity, term.alerts.context.config());
+    let _slot = term.evaluation_slots.acquire(&rule.tenant).await;
+    let is_due =
+        |state: &RuleState| state.has_new_receiver(&config.cluster.alerts.selected(&rule.tenant, &rule.receivers));
+    if let Some(RuleState { generation, evaluated_at: at, alerts, offsets, .. }) = term.state(rule).ok().filter(is_due)
+    {
+        drop(term.record(rule, generation, Evaluated { at, alerts, offsets, transitions: Vec::new() }).await);
     }
 }
 
 /// Takes the next step for a deleted rule: hands its alerts over or resolves them, or removes its state once everything is delivered.
 async fn retire(term: Arc<Term>, samples: Arc<SampleSenders>, rule: RuleIdentity) {
+    let is_moved = term.hand_over(&rule).await.unwrap_or(false);
     // A client that moves a rule may remove it first.
-    if term.state(&rule).is_ok_and(|state| state.is_active()) && !term.hand_over(&rule).await.unwrap_or(false) {
+    if !is_moved && term.state(&rule).is_ok_and(|state| state.is_active()) {
         sleep(limits::RULE_HANDOVER_WAIT).await;
     }
     let step = async || match term.stored_state(&rule.id)? {

@@ -21,10 +21,6 @@ fn removed_rules(catalogue: &Catalogue, tenant: &str) -> Result<Vec<RemovedRules
     stored.map(|stored| Ok(stored?.value)).collect()
 }
 
-fn has_state(catalogue: &Catalogue, id: &str) -> bool {
-    catalogue.version_of::<RuleState>(id) > RaftIndex(0)
-}
-
 impl AlertsHandle {
     /// Returns the rules that matter when `group` is replaced with `new`, or deleted.
     pub(super) async fn predecessors(
@@ -63,7 +59,10 @@ impl AlertsHandle {
         };
         let earlier = if queries.is_empty() { Vec::new() } else { removed_rules(catalogue, tenant)? };
         let mut earlier = Vec::from_iter(earlier.into_iter().flat_map(|rules| rules.needed(now)));
-        earlier.iter_mut().for_each(|rule| rule.active.retain(|id| has_state(catalogue, id)));
+        let is_active = |id: &String| matches!(catalogue.get::<RuleState>(id), Ok(Some(it)) if it.value.is_active());
+        earlier
+            .iter_mut()
+            .for_each(|rule| rule.active.retain(|id| alerts.contains(&rule.likeness.alerts) && is_active(id)));
         Ok(Predecessors {
             removed: removed.iter().map(describe).collect::<Result<_, _>>()?,
             others: others.iter().map(describe).collect::<Result<_, _>>()?,
@@ -151,7 +150,7 @@ impl Term {
         let cluster = self.alerts.context.state.cluster().current();
         let is_possible =
             cluster.version() >= ClusterVersion::RECOVERY && !self.alerts.is_from_wrong_clock(rule.origin.since);
-        let has_state = |id: &String| has_state(cluster.catalogue(), id);
+        let has_state = |id: &String| cluster.catalogue().version_of::<RuleState>(id) > RaftIndex(0);
         (is_possible && !has_state(&rule.identity.id) && handover.ids.iter().any(has_state)).then_some(handover)
     }
 

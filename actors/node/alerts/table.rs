@@ -67,6 +67,8 @@ impl RuleTable {
     /// Returns the rule whose texts and receivers apply to the notifications of `stored`: that itself, or its successor if it has moved.
     pub(super) fn continuing<'a>(&'a self, stored: &'a RuleIdentity) -> Option<&'a Arc<Rule>> {
         let successors = self.rules_of(&stored.tenant).filter(|rule| rule.origin.is_successor_of(&stored.id));
+        // A metric rule with another name has other alerts.
+        let successors = successors.filter(|rule| rule.is_match_rule() || rule.identity.name == stored.name);
         self.rules.get(&stored.id).or_else(|| successors.min_by_key(|rule| rule.identity.name != stored.name))
     }
 
