@@ -56,7 +56,8 @@ impl Stage for LogQlStage {
             }
             let (metadata, is_complete) = fields(record, &output.fields, &mut context.names);
             let is_unchanged = std::ptr::eq(output.line.as_bytes(), record.record.line.as_bytes());
-            let line = (!is_unchanged).then(|| share(&record.record.line, &output.line));
+            // A record that a filter has stopped only gains the fields that were extracted before.
+            let line = (!is_unchanged && passes != Passes::No).then(|| share(&record.record.line, &output.line));
             let failure = match output.fields.error() {
                 Some(error) if error == PipelineErrorKind::Json.as_str() => Some("the line is not a JSON object"),
                 Some(_) => Some("a parser, comparison or template set __error__"),

@@ -130,7 +130,8 @@ impl RecordQuery {
         self.run(record, state, false, |_, passes| passes).unwrap_or(Passes::No)
     }
 
-    /// Passes the finished run to `read`, unless a filter certainly drops the record. One that `is_kept` anyway passes the other steps.
+    /// Passes the finished run to `read`, unless a filter certainly drops the record. If that `is_kept` anyway, `read` gets
+    /// the run up to the filter.
     pub(super) fn run<T>(
         &self,
         sent: &PipelineRecord,
@@ -139,7 +140,7 @@ impl RecordQuery {
         read: impl FnOnce(&mut QueryRun<'_>, Passes) -> T,
     ) -> Option<T> {
         let PipelineRecord { labels, record, .. } = sent;
-        let leading = Some(passes_all(&self.leading, sent, state)).filter(|passes| is_kept || *passes != Passes::No)?;
+        let leading = Some(passes_all(&self.leading, sent, state)).filter(|passes| *passes != Passes::No)?;
         let hidden = if self.has_parser { sent.derived_fields() } else { Vec::new() };
         let fields = record.metadata.iter().filter(|field| !hidden.contains(field));
         let metadata: Vec<_> = fields.map(|(name, value)| (name.as_str(), value.as_str())).collect();
@@ -151,7 +152,9 @@ impl RecordQuery {
             || self.is_in_doubt(sent, state, &run, failed)
             || failed.is_some() && self.passes_as_access_log(sent, input, state);
         if failed.is_some() {
-            (is_in_doubt || is_kept).then_some(())?;
+            if !is_in_doubt {
+                return is_kept.then(|| read(&mut run, Passes::No));
+            }
             // The other stages may remove secrets from the record, which is now kept.
             run = QueryRun::new(sent, input, state);
             self.steps.iter().filter(|step| step.kind != StepKind::Filter).all(|step| run.step(step));

@@ -250,6 +250,7 @@ fn a_kafka_message_loses_the_secrets_that_the_whole_pipeline_would_not_store() {
     let filter =
         "{kind='logql', query='| logfmt | level!=`debug`'}, {kind='redact', fields=['pin'], match='| team=`pay`'}";
     let parser = "{kind='logql', query='| pattern `login <user> <pin>`'}, {kind='redact', fields=['pin']}";
+    let rewrite = "{kind='logql', query='| logfmt | line_format `{{.msg}}` | level!=`debug`'}, {kind='redact', fields=['pin'], match='|= `pin`'}";
     let path = "{kind='logql', query='| json | level!=`debug`'}, {kind='redact', fields=['db_pin']}";
     for (stages, line, end) in [
         (filter, "level=debug team=pay pin=1234", "pin=[REDACTED] |"),
@@ -257,7 +258,10 @@ fn a_kafka_message_loses_the_secrets_that_the_whole_pipeline_would_not_store() {
         (&filter.replace("| team=`pay`", "{app=`other`}"), "level=debug team=pay pin=1234", "pin=1234 |"),
         (parser, "login ann 1234", "login ann [REDACTED] |"),
         (filter, "level=debug team=web pin=1234", "pin=1234 |"),
-        (&parser.replace("| pattern", "!= `ann` | pattern"), "login ann 1234", "login ann [REDACTED] |"),
+        (&parser.replace("<pin>`", "<pin>` | user=`bob`"), "login ann 1234", "login ann [REDACTED] |"),
+        (&parser.replace("| pattern", "!= `ann` | pattern"), "login ann failed", "login ann failed |"),
+        (rewrite, "level=debug msg=paid pin=1234", "pin=[REDACTED] |"),
+        (parser, "login hunter22! hunter22!", "login [REDACTED] [REDACTED] |"),
         (parser, "login 1 1", "login 1 [REDACTED] |"),
         (&format!("{{kind='redact', patterns=['ann']}}, {parser}"), "login ann 1234", "[REDACTED] [REDACTED] |"),
         (path, r#"{"db":{"pin":"a\u0026b"},"level":"debug"}"#, r#"{"db":{"pin":"[REDACTED]"},"level":"debug"}"#),

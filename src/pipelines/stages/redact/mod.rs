@@ -121,7 +121,9 @@ impl Stage for RedactStage {
         let of_line: BTreeSet<&[u8]> =
             spans.iter().map(|span| &line.as_bytes()[span.clone()]).filter(|secret| !is_keyword(secret)).collect();
         self.find_builtins_in(line.as_bytes(), &line_content, &mut spans);
-        spans.extend(record.unstored_secrets.drain(..).flat_map(|secret| places(line.as_bytes(), secret.as_bytes())));
+        for (at, secret) in record.unstored_secrets.drain(..).enumerate() {
+            spans.extend(places(line.as_bytes(), secret.as_bytes(), at < REDACTION_SEARCHED_SECRETS_MAX));
+        }
         let paired = self.paired_fields(record);
         let of_fields = self.find_named_values(record, &paired, &of_line, &mut spans);
         // A field such as `secret_namespace` may repeat a label, so its value is searched only in other fields.
@@ -211,13 +213,12 @@ fn occurrences<'t>(text: &'t [u8], secret: &'t [u8]) -> impl Iterator<Item = Ran
     memmem::find_iter(text, secret).map(|at| at..at + secret.len())
 }
 
-/// Returns where a value was taken from the line. If that is no longer known, it is searched, unless it may recur by chance.
-fn places(line: &[u8], value: &[u8]) -> Vec<Range<usize>> {
-    if let Some(at) = value.first().and_then(|first| line.element_offset(first)) {
-        return Vec::from_iter(Some(at..at + value.len()));
-    }
-    let found = (value.len() >= SEARCHED_SECRET_BYTES_MIN).then(|| Vec::from_iter(repetitions(line, value)));
-    found.filter(|found| found.len() == 1 || is_unique(value)).unwrap_or_default()
+/// Returns where a value was taken from the line, and where it is repeated unless it may recur by chance.
+fn places(line: &[u8], value: &[u8], may_search: bool) -> Vec<Range<usize>> {
+    let source = value.first().and_then(|first| line.element_offset(first)).map(|at| at..at + value.len());
+    let is_searched = is_unique(value) || source.is_none() && value.len() >= SEARCHED_SECRET_BYTES_MIN;
+    let found = (may_search && is_searched).then(|| Vec::from_iter(repetitions(line, value)));
+    found.filter(|found| found.len() == 1 || is_unique(value)).into_iter().flatten().chain(source).collect()
 }
 
 /// Returns true for a value that cannot recur by chance, unlike a word or a number, such as the value of `token_type` or `token_count`.
