@@ -275,7 +275,7 @@ impl Predecessors {
 }
 
 impl RuleOrigin {
-    /// Returns true if the rule has taken the place of the one with this id.
+    /// Returns true if the rule may have taken the place of the one with this id.
     pub fn is_successor_of(&self, id: &str) -> bool {
         self.ancestors.contains(&xxh3_64(id.as_bytes()))
     }
@@ -291,8 +291,9 @@ impl StoredGroup {
         let replaced = predecessors.removed.iter().filter(|it| old.is_some() && it.offsets.is_none());
         let old_offset = old.map(|old| old.group.spec.query_offset).filter(|offset| *offset != spec.query_offset);
         let added = spec.rules.iter().zip(&self.origins).filter(|(_, new)| kept.iter().all(|(_, it)| it.id != new.id));
-        let queries = BTreeSet::from_iter(added.map(|(rule, _)| Likeness::of(&self.group, rule).query));
-        let is_continued = |predecessor: &Predecessor| queries.contains(&predecessor.likeness.query);
+        let added = added.map(|(rule, _)| Likeness::of(&self.group, rule));
+        let added = BTreeSet::from_iter(added.map(|new| (new.query, new.receivers)));
+        let is_continued = |old: &Predecessor| added.contains(&(old.likeness.query, old.likeness.receivers));
         for (rule, origin) in spec.rules.iter().zip(&mut self.origins) {
             if kept.iter().all(|(_, it)| it.id != origin.id) {
                 let (is_metric, likeness) = (origin.offsets.is_none(), Likeness::of(&self.group, rule));

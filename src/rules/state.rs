@@ -226,7 +226,7 @@ impl RuleState {
         self.former.retain(|name, _| is_kept(name));
     }
 
-    /// Gives what waits for `from` to those of `receivers` that would not get it otherwise. Returns true if there was anything.
+    /// Copies what waits for `from` to those of `receivers` that would not get it otherwise. Returns true if there was anything.
     ///
     /// They get new notifications, because a receiver acknowledges all earlier ones with each. They learn of firing alerts anyway, so
     /// besides the matches they get only the alerts that have ended, all at once.
@@ -242,8 +242,6 @@ impl RuleState {
             }
             old.addressees.extend(lacking.iter().cloned());
             if old.transitions.iter().any(|transition| transition.change == Change::Matched) {
-                old.owed.remove(from);
-                old.addressees.remove(from);
                 passed.push(Notification { owed: lacking, ..old.clone() });
             } else {
                 uninformed.extend(lacking);
@@ -259,7 +257,6 @@ impl RuleState {
             passed.push(Notification { sequence: 0, at, transitions, owed: uninformed, addressees: receivers });
         }
         let before = self.generation;
-        self.outbox.retain(|notification| !notification.owed.is_empty());
         for notification in passed {
             self.generation += 1;
             self.outbox.push(Notification { sequence: self.generation, ..notification });

@@ -196,8 +196,8 @@ fn waiting_matches_are_passed_on_once_and_only_to_receivers_that_lack_them() {
     assert!(!state.pass_on(&a, &["kept"]) && state.pass_on(&a, &["kept", "new"]));
     state.acknowledge(&new, 1);
     assert!(!state.pass_on(&b, &["kept", "new"]));
-    assert_eq!([&a, &b, &kept, &new].map(|it| state.owed_to(it).count()), [0, 1, 0, 1]);
-    assert!(state.pass_on(&new, &["a"]) && state.owed_to(&a).count() == 1);
+    assert_eq!([&a, &b, &kept, &new].map(|it| state.owed_to(it).count()), [1, 1, 0, 1]);
+    assert!(!state.pass_on(&new, &["a"]));
 }
 
 #[test]
@@ -768,6 +768,11 @@ fn a_match_rule_keeps_its_position_if_its_query_is_edited_together_with_its_name
         new.take_over(before, predecessors);
         assert_eq!((offset_of(&new), new.origins[0].is_successor_of(id)), (offset, offset == 1), "{name}");
     }
+    let split =
+        "{name: g, rules: [{alert: B, expr: '{a=\"1\"} != \"x\"'}, {alert: C, expr: '{a=\"1\"}', receivers: [chat]}]}";
+    let mut new = StoredGroup::new(owned(split), Some(&old), 9, vec![Some(vec![9]); 2]);
+    new.take_over(Some(&old), &removed);
+    assert_eq!(offset_of(&new), 1);
     let added = Rule::all_of(&group_with(None, 8, &[("A", r#"{a="2"}"#)])).unwrap().remove(0);
     assert!(earlier.earlier[0].has_heir(&added));
 }

@@ -209,7 +209,7 @@ async fn the_waiting_matches_of_a_rule_that_moves_reach_its_new_receiver_with_th
     let receivers = Receivers::start().await;
     ["old", "down"].into_iter().for_each(|name| receivers.set_reply(name, Reply::Status(503)));
     let world = single_node(&["old", "down", "new"].map(|name| receivers.table(name, "webhook")).concat()).await;
-    let named = |name: &str| group(name, &[json!({"alert": name, "search": "panic", "receivers": [name]})]);
+    let named = |name: &str| group(name, &[json!({"alert": "Panic", "search": "panic", "receivers": [name]})]);
     world.put_group(1, &named("old")).await;
     push(&world, &[("db", 0, "panic 1")]).await;
     receivers.wait_for("old", |all| !all.is_empty()).await;
@@ -218,4 +218,22 @@ async fn the_waiting_matches_of_a_rule_that_moves_reach_its_new_receiver_with_th
         world.put_group(1, &named(to)).await;
     }
     receivers.wait_for_text("new", "panic 1").await;
+    receivers.set_reply("old", Reply::Accept);
+    receivers.wait_for_text("old", "panic 1").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiting_match_keeps_its_receiver_and_gets_no_text_of_the_rule_that_replaces_its_own() {
+    let receivers = Receivers::start().await;
+    receivers.set_reply("pager", Reply::Status(503));
+    let world = single_node(&["pager", "chat"].map(|name| receivers.table(name, "webhook")).concat()).await;
+    world.put_group(1, &group("g", &[json!({"alert": "Panic", "search": "panic", "receivers": ["pager"]})])).await;
+    push(&world, &[("db", 0, "panic 1")]).await;
+    receivers.wait_for("pager", |all| !all.is_empty()).await;
+    let other =
+        json!({"alert": "Login", "search": "login", "receivers": ["chat"], "annotations": {"summary": "logged in"}});
+    world.put_group(1, &group("g", &[other])).await;
+    receivers.wait_for_text("chat", "Panic").await;
+    receivers.set_reply("pager", Reply::Accept);
+    assert!(!receivers.wait_for_text("pager", "Panic").await.contains("logged in"));
 }

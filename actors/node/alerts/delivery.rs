@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_core::config::ReceiverSettings;
+use millpond_core::rules::alerts::Alert;
 use millpond_core::rules::message::{AlertStatus, Message, ReceiverKind};
 use millpond_core::rules::payload::{Form, Payload, SampleLines};
 use millpond_core::rules::records::history_body;
-use millpond_core::rules::rule::{ALERT_NAME_LABEL, RuleIdentity};
+use millpond_core::rules::rule::{ALERT_NAME_LABEL, Rule, RuleIdentity, Sample};
 use millpond_core::rules::silence::AlertmanagerSilence;
 use millpond_core::rules::state::{Destination, Notification, RuleState};
 use millpond_core::time::nanos;
@@ -153,14 +154,15 @@ impl Delivery {
         }
     }
 
-    /// Gives what waits for a receiver that fails, and that the rule no longer has, to its present ones.
+    /// Copies what waits for a receiver that fails, and that the rule no longer has, to its present ones.
     async fn pass_on(&self, stored: &RuleIdentity) -> Result<(), RuleFailure> {
         let Destination::Receiver(name) = &self.destination else { return Ok(()) };
         let (table, config) =
             (self.term.alerts.table(&self.term.catalogue()).await?, self.term.alerts.context.config());
-        let (rule, settings) = (table.continuing(stored).map_or(stored, |rule| &rule.identity), &config.cluster.alerts);
-        let mut receivers = settings.selected(&rule.tenant, &rule.receivers);
-        receivers.retain(|name| settings.receiver(&rule.tenant, name).is_some());
+        let (rules, settings) = (table.continuing(stored), &config.cluster.alerts);
+        let named = rules.iter().map(|rule| &rule.identity).chain(rules.is_empty().then_some(stored));
+        let mut receivers = Vec::from_iter(named.flat_map(|rule| settings.selected(&rule.tenant, &rule.receivers)));
+        receivers.retain(|name| settings.receiver(&stored.tenant, name).is_some());
         if receivers.contains(&name.as_str()) {
             return Ok(());
         }
@@ -283,7 +285,17 @@ impl Delivery {
         receiver: &ReceiverSettings,
     ) -> Result<Option<Vec<u8>>, RuleFailure> {
         let alerts = &self.term.alerts;
-        let rule = alerts.table(&self.term.catalogue()).await?.continuing(&state.rule).cloned();
+        let (table, external) = (alerts.table(&self.term.catalogue()).await?, alerts.external());
+        // Only a successor that would have raised these alerts has the right texts for them.
+        let is_source = |rule: &&Arc<Rule>| {
+            let raises = |(alert, _): &(Alert, _)| {
+                alert.labels
+                    == rule.alert_labels(&Sample { labels: alert.series.clone(), value: alert.value }, &external)
+            };
+            rule.identity.id == self.id || message.alerts.first().is_some_and(raises)
+        };
+        let rule = table.continuing(&state.rule).into_iter().find(is_source).cloned();
+        drop(table);
         let unchanged = message.alerts.iter_mut().filter(|(_, status)| *status == AlertStatus::Unchanged);
         alerts.statuses.with(&self.id, |status| unchanged.for_each(|(alert, _)| status.refresh(alert)));
         let shown = if receiver.kind == ReceiverKind::Slack { limits::SLACK_ALERTS_MAX } else { usize::MAX };
@@ -299,7 +311,7 @@ impl Delivery {
         };
         // Alertmanager would take a firing alert for resolved if its end came from a clock that is behind.
         let now = alerts.context.state.time().bounds(alerts.context.env.clock.now()).latest;
-        let (external, receiver, form) = (alerts.external(), receiver.clone(), self.form);
+        let (receiver, form) = (receiver.clone(), self.form);
         let tenant = state.rule.tenant.clone();
         // The templates may be slow, so they stop when this future is dropped.
         let (awaited, _waiting) = tokio::sync::oneshot::channel::<()>();

@@ -64,12 +64,14 @@ impl RuleTable {
         rules.map(|(_, rule)| rule).filter(move |rule| rule.identity.tenant == tenant)
     }
 
-    /// Returns the rule whose texts and receivers apply to the notifications of `stored`: that itself, or its successor if it has moved.
-    pub(super) fn continuing<'a>(&'a self, stored: &'a RuleIdentity) -> Option<&'a Arc<Rule>> {
-        let successors = self.rules_of(&stored.tenant).filter(|rule| rule.origin.is_successor_of(&stored.id));
+    /// Returns the rule itself, or if it is deleted, those that may have taken its place.
+    pub(super) fn continuing<'a>(&'a self, stored: &'a RuleIdentity) -> Vec<&'a Arc<Rule>> {
         // A metric rule with another name has other alerts.
-        let successors = successors.filter(|rule| rule.is_match_rule() || rule.identity.name == stored.name);
-        self.rules.get(&stored.id).or_else(|| successors.min_by_key(|rule| rule.identity.name != stored.name))
+        let is_successor = |rule: &&Arc<Rule>| {
+            rule.origin.is_successor_of(&stored.id) && (rule.is_match_rule() || rule.identity.name == stored.name)
+        };
+        let successors = || self.rules_of(&stored.tenant).filter(is_successor).collect();
+        self.rules.get(&stored.id).map_or_else(successors, |rule| vec![rule])
     }
 
     /// Compiles only the groups that have changed, or that have room now.
