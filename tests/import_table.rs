@@ -95,7 +95,6 @@ const NODE: &[Rule] = &[
         "context::messages context::state peers::links runtime::env runtime::metrics runtime::supervision \
          runtime::tenant_slots shards::wal_writer tier",
     ),
-    ("boot::reload", "boot::preflight context runtime::host runtime::metrics security::issuers"),
     (
         "ingest",
         "context context::messages context::state peers::links runtime::env runtime::metrics runtime::supervision",
@@ -117,6 +116,7 @@ const NODE: &[Rule] = &[
         "alerts",
         "context ingest metadata peers::call query runtime::env runtime::metrics runtime::supervision runtime::tenant_slots",
     ),
+    ("boot::reload", "alerts boot::preflight context runtime::host runtime::metrics security::issuers"),
     ("http::error", "context query security::audit"),
     (
         "kafka",
