@@ -24,7 +24,8 @@ impl Source {
 
     pub(super) async fn wait_for_description(&self, request: &str, is_named: bool) {
         let holds = async || {
-            let found = objects_containing(&self.path("tier"), request);
+            // An unfinished file does not describe a request, but must not keep one either.
+            let found = if is_named { objects_containing } else { containing }(&self.path("tier"), request);
             if found.is_empty() == is_named { Err(format!("{found:?}")) } else { Ok(()) }
         };
         wait_until("the tier describes the change", WAIT_TIMEOUT, holds).await;
