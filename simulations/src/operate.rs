@@ -121,7 +121,7 @@ impl SimulatedOperators {
                 Ok(ClusterCommand::SetReplication { copies: replication_factor })
             }
             OperatorAction::Exchange { node, newer } => return self.switch_build(node, newer),
-            OperatorAction::FinishUpgrade => self.finish_upgrade(attempt_number),
+            OperatorAction::FinishUpgrade => self.finish_upgrade(attempt_number).await,
             OperatorAction::AddShards { total } => self.add_shards(&cluster, total, attempt_number),
             OperatorAction::CreateToken { token } => Ok(TokenAndRateLimitModel::create(token)),
             OperatorAction::RevokeToken { token } => self
@@ -186,15 +186,18 @@ impl SimulatedOperators {
 
     /// Returns the command that raises the cluster version, if the member chosen for this attempt sees no node that blocks the upgrade.
     /// Also waits until that member knows of every downgraded node.
-    fn finish_upgrade(&self, attempt_number: usize) -> Result<ClusterCommand, OperatorAttemptResult> {
+    async fn finish_upgrade(&self, attempt_number: usize) -> Result<ClusterCommand, OperatorAttemptResult> {
         let again = |why: &str| OperatorAttemptResult::Retry(why.to_owned());
         let ups: Vec<RunningNode> = self.nodes.iter().filter_map(|node| node.up()).filter(is_member).collect();
         let up = ups.get(attempt_number % ups.len().max(1)).ok_or_else(|| again("no cluster member is up"))?;
-        let node_state = &up.context.state;
-        let cluster_versions = node_state.peers().supported_versions();
+        let upgrade = tokio::select! {
+            biased;
+            () = up.incarnation.ended() => return Err(again("the node stopped during the request")),
+            upgrade = up.context.confirmed_upgrade_status() => upgrade.map_err(|why| again(&why.to_string()))?,
+        };
+        let cluster_versions = up.context.state.peers().supported_versions();
         let unheard =
             |node: &Arc<SimNode>| node.is_older() && cluster_versions.get(&node.id) > Some(&node.older_version);
-        let upgrade = node_state.cluster().current().upgrade_status(&cluster_versions);
         if upgrade.blocking_nodes.is_empty() && !self.nodes.iter().any(unheard) {
             self.is_finishing_upgrade.store(true, Ordering::Relaxed);
             Ok(ClusterCommand::RaiseLevel { level: upgrade.newest })

@@ -475,3 +475,12 @@ fn a_listing_that_never_ends_does_not_keep_deletes_from_the_tier() {
 fn a_deleted_user_leaves_the_alerts_although_the_clock_has_gone_back() {
     assert_plan_passes("delete-after-the-clock-went-back.json");
 }
+
+/// Bug (seed 15674306): an upgrade was finished although a member ran the older build. The node that took the request had just come back,
+/// and had not yet applied the entry that added that member.
+///
+/// Fix: the node catches up with the metadata group before it decides.
+#[test]
+fn a_node_that_is_behind_does_not_finish_an_upgrade_past_a_new_member() {
+    assert_plan_passes("upgrade-finished-by-a-node-that-is-behind.json");
+}

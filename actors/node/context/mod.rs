@@ -15,7 +15,7 @@ pub mod transfers;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use millpond_core::cluster::{BuildVersions, ClusterState};
+use millpond_core::cluster::{BuildVersions, ClusterState, UpgradeStatus};
 use millpond_core::config::Config;
 use millpond_core::id::DataDirId;
 use millpond_core::limits;
@@ -109,6 +109,20 @@ impl NodeContext {
             .await
             .map_err(|_| MetadataUnreachable)?;
         Ok(self.state.cluster().current())
+    }
+
+    /// Returns the progress of an upgrade as this node knows it.
+    pub fn upgrade_status(&self) -> UpgradeStatus {
+        self.state.cluster().current().upgrade_status(&self.state.peers().supported_versions())
+    }
+
+    /// Returns the progress of an upgrade, for the decision to finish it. A node that is behind may not know of every member yet.
+    pub async fn confirmed_upgrade_status(&self) -> Result<UpgradeStatus, MetadataUnreachable> {
+        // A leader with an older build cannot confirm the state, and the caller should learn which node that is.
+        if self.upgrade_status().blocking_nodes.is_empty() {
+            self.current_cluster().await?;
+        }
+        Ok(self.upgrade_status())
     }
 
     /// Returns a time before which this node's replicas have every acknowledged record, if it knows one.

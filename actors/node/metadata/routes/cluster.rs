@@ -223,7 +223,7 @@ async fn replication(context: NodeContext, request: Request) -> Result<Response,
 /// Raises the cluster version to the newest that this build supports, if every node supports it.
 async fn finish_upgrade(context: NodeContext, request: Request) -> Result<Response, RequestError> {
     let EmptyBody {} = read_json(request).await?;
-    let upgrade = context.state.cluster().current().upgrade_status(&context.state.peers().supported_versions());
+    let upgrade = context.confirmed_upgrade_status().await.map_err(unavailable)?;
     let report = upgrade_report(&upgrade);
     if !report.waits.is_empty() {
         let why = format!("the upgrade cannot be finished: {}", report.waits.join(", "));

@@ -65,7 +65,7 @@ impl<'a> ShardDecoy<'a> {
         if !has_original && self.stage != UpgradeStage::Mixed {
             // Until the upgrade is finished, any later term may have a leader that was rolled back to 0.2.0.
             let through = if self.stage == UpgradeStage::Finished { Term(u64::MAX) } else { term };
-            let upgrade = context.state.cluster().current().upgrade_status(&context.state.peers().supported_versions());
+            let upgrade = context.upgrade_status();
             let old = decoy
                 .count_sweep(names, upgrade.blocking_nodes.is_empty())
                 .after_start(facts.now, context.state.uptime());
