@@ -169,7 +169,7 @@ impl Pipeline {
                         if stage.refuses(&record) {
                             return Err(RunError::BinaryRefused);
                         }
-                        if copy.as_mut().is_none_or(|copy| stage.matches(copy, copy_context)) {
+                        if copy.as_mut().is_none_or(|copy| stage.matches_message(&record, copy, copy_context)) {
                             stage.redact_message(&mut record, (copy.as_ref(), &self.stages[..index]), context);
                         }
                     }

@@ -167,6 +167,11 @@ impl PipelineRecord {
         }
     }
 
+    /// Returns true if its sender splits documents, but has left this one in the line.
+    pub(crate) fn is_unsplit(&self) -> bool {
+        self.message.as_ref().is_some_and(|name| name.key.is_empty())
+    }
+
     /// Returns the labels as they were before any query could copy a part of the line into them.
     pub(crate) fn sent_labels(&self) -> &Labels {
         self.first_labels.as_ref().unwrap_or(&self.labels)

@@ -12,7 +12,8 @@ use serde::Deserialize;
 
 use super::labels::is_valid_label;
 use super::query::{Passes, RecordQuery, UNKNOWN};
-use super::steps::QueryRun;
+use super::steps::{QueryRun, StepKind};
+use super::unsplit::Members;
 use super::{Stage, StageContext, Verdict};
 use crate::record::{LineKind, ParseState, PipelineRecord, is_slice_of};
 
@@ -84,6 +85,13 @@ impl Stage for LogQlStage {
         let is_rewritten = line.is_some();
         if let Some(line) = line {
             record.record.line = line;
+        }
+        if !is_rewritten
+            && self.0.steps.iter().any(|step| matches!(step.kind, StepKind::Drop | StepKind::Keep))
+            && let Some(members) = Members::of_unsplit(record)
+            && let Some(line) = members.without(|label| self.0.steps.iter().any(|step| step.removes(label)))
+        {
+            record.record.line = line.into();
         }
         if !record.derived.is_empty() {
             self.restore_derived(record, derived, is_rewritten);

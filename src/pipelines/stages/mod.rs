@@ -10,11 +10,9 @@ mod sample;
 mod split;
 mod steps;
 mod time;
+mod unsplit;
 
-use std::cell::LazyCell;
-
-use millpond_base::label::{Labels, field_name};
-use millpond_base::limits::METADATA_FIELDS_MAX;
+use millpond_base::label::Labels;
 use millpond_base::record::SharedText;
 use millpond_decode::protocol::TimestampBounds;
 use serde::de::DeserializeOwned;
@@ -23,6 +21,7 @@ use toml::{Table, Value};
 use self::query::{Passes, RecordQuery, UNKNOWN};
 pub(crate) use self::split::StreamQueries;
 use self::steps::StepKind;
+use self::unsplit::Members;
 use crate::Pace;
 use crate::record::{JsonOutcome, LineKind, ParseState, PipelineRecord, is_named};
 
@@ -241,7 +240,9 @@ impl ConditionalStage {
         if state.json == JsonOutcome::Failed && !may_drop && !self.is_redaction() {
             state.json = JsonOutcome::Complete;
         }
-        let mut passes = query.passes(record, state);
+        // A stage that destroys records runs only if the stored fields say so.
+        let with_members = (!may_drop).then(|| query.with_members(record)).flatten();
+        let mut passes = query.passes(with_members.as_ref().unwrap_or(record), state);
         // A line with fields may still be plain text, so a redaction also runs if it matches as that.
         if passes == Passes::No
             && self.is_redaction()
@@ -256,34 +257,27 @@ impl ConditionalStage {
     }
 
     pub(crate) fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
-        let is_whole_document = record.message.as_ref().is_some_and(|name| name.key.is_empty());
-        if is_whole_document && self.is_redaction() && (self.is_conditional() || self.stage.has_paths()) {
-            self.redact_document(record, context);
+        if !self.matches(record, context) {
             return Verdict::Keep;
         }
-        if self.matches(record, context) { self.stage.apply(record, context) } else { Verdict::Keep }
+        let members = self.stage.has_paths().then(|| Members::of_unsplit(record)).flatten();
+        self.apply_knowing(record, members.map(|it| it.spelled()).iter().flatten(), context)
     }
 
-    /// Redacts a document that was too large to split or had no message, as if its members were fields like those of the sender's others.
-    fn redact_document(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) {
-        let line = record.record.line.clone();
-        let members = LazyCell::new(|| split::members(&line));
-        let is_read = |(name, _): &&(SharedText, SharedText)| {
-            let mut read = self.condition.iter().flat_map(|query| &query.steps).flat_map(|step| &step.names);
-            read.any(|read| *read == field_name(name.as_str()))
-        };
-        // The condition cannot be evaluated if the document was cut.
-        let matches = self.matches(record, context)
-            || self.selects(&record.labels, context)
-                && members.as_ref().is_none_or(|members| {
-                    let mut split = PipelineRecord::new(&record.labels, &record.record);
-                    split.record.metadata.extend(members.iter().filter(is_read).take(METADATA_FIELDS_MAX).cloned());
-                    self.matches(&mut split, context)
-                });
-        if matches {
-            let members = self.stage.has_paths().then(|| members.as_ref()).flatten();
-            self.redact_knowing(record, members.into_iter().flatten(), context);
-        }
+    /// Like [`Self::matches`], for the copy of a raw Kafka message that has passed the earlier stages. The message keeps its line, so a
+    /// condition may also hold for that.
+    pub(crate) fn matches_message(
+        &self,
+        message: &PipelineRecord,
+        copy: &mut PipelineRecord,
+        context: &mut StageContext<'_>,
+    ) -> bool {
+        self.matches(copy, context)
+            || copy.record.line != message.record.line && {
+                let mut stored = PipelineRecord::new(&copy.labels, &copy.record);
+                stored.record.line = message.record.line.clone();
+                self.matches(&mut stored, context)
+            }
     }
 
     /// Redacts a raw Kafka message. `copy` has passed the `earlier` stages.
@@ -295,21 +289,21 @@ impl ConditionalStage {
     ) {
         let is_parsed =
             || earlier.iter().filter_map(|it| it.stage.query()).flat_map(|it| &it.steps).any(|it| it.is_json);
-        let members = (self.stage.has_paths() && is_parsed()).then(|| split::members(&message.record.line)).flatten();
+        let members = (self.stage.has_paths() && is_parsed()).then(|| Members::of(&message.record.line)).flatten();
         let versions = copy.into_iter().flat_map(|copy| copy.earlier.iter().chain([&copy.record]));
         let parsed = versions.flat_map(|version| &version.metadata);
-        self.redact_knowing(message, members.iter().flatten().chain(parsed), context);
+        self.apply_knowing(message, members.map(|it| it.spelled()).iter().flatten().chain(parsed), context);
     }
 
-    /// Redacts a record, and in its line the values of the secret ones among `fields`, which it does not have.
-    fn redact_knowing<'f>(
+    /// Runs the stage. A redaction also replaces in the line the values of the secret ones among `fields`, which the record does not have.
+    fn apply_knowing<'f>(
         &self,
         record: &mut PipelineRecord,
         fields: impl Iterator<Item = &'f (SharedText, SharedText)>,
         context: &mut StageContext<'_>,
-    ) {
+    ) -> Verdict {
         let secrets = fields.filter(|(name, _)| self.stage.redacts(name.as_str()));
         record.unstored_secrets = secrets.map(|(_, value)| value.clone()).collect();
-        self.stage.apply(record, context);
+        self.stage.apply(record, context)
     }
 }

@@ -1,16 +1,14 @@
 //! What `| json` needs to know of a record that its sender has already split into a message and fields.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
 use millpond_base::label::{Labels, field_name, sent_name};
 use millpond_base::level::LEVEL_FIELD;
-use millpond_base::limits::{JSON_DEPTH_MAX, LABEL_NAME_BYTES_MAX};
+use millpond_base::limits::JSON_DEPTH_MAX;
 use millpond_base::record::SharedText;
-use millpond_decode::normalize::{MemberRole, TextPairs, is_vague_message_key, role};
+use millpond_decode::normalize::{MemberRole, is_vague_message_key, role};
 use millpond_query::pipeline::PipelineInput;
 use serde::Deserialize as _;
-use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 use super::ConditionalStage;
@@ -69,7 +67,7 @@ impl<'p> StreamQueries<'p> {
 
     /// Decides what the line of a record is, whose sender splits documents.
     pub(crate) fn recognize(&self, record: &mut PipelineRecord) {
-        if record.message.as_ref().is_some_and(|name| name.key.is_empty()) {
+        if record.is_unsplit() {
             return;
         }
         let mut name = record.message.take().unwrap_or_else(|| self.guess(record));
@@ -164,26 +162,6 @@ pub(super) fn is_added(name: &str) -> bool {
 pub(super) fn has_members(input: &PipelineInput<'_>) -> bool {
     // `send` and the agent make that member a label.
     input.labels.get("level").is_some() || input.metadata.iter().any(|(name, _)| !is_added(name))
-}
-
-/// Returns the members of a document under the names with dots that they would have as fields, or `None` if it is not JSON. Each value is a
-/// slice of the document, so a string keeps its escapes.
-pub(super) fn members(document: &SharedText) -> Option<TextPairs> {
-    let (mut members, mut objects) = (TextPairs::new(), vec![(String::new(), document.as_str())]);
-    while let Some((path, object)) = objects.pop() {
-        let object = serde_json::from_str::<BTreeMap<String, &RawValue>>(object).ok()?;
-        // No field has a longer name, and a path is copied for each member.
-        for (key, value) in object.into_iter().filter(|(key, _)| path.len() + key.len() <= LABEL_NAME_BYTES_MAX) {
-            let (name, text) = (format!("{path}{key}"), value.get());
-            if text.starts_with('{') {
-                objects.push((name + ".", text));
-            } else {
-                let text = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(text);
-                members.push((name.into(), SharedText::within(document.buffer(), text)));
-            }
-        }
-    }
-    Some(members)
 }
 
 /// Rebuilds the document. A name with dots may have been one key or several, so it becomes both.

@@ -38,7 +38,7 @@ pub(super) struct Step {
     pub(super) pipeline: LogPipeline,
     /// The labels that it reads, or the keys that it extracts.
     pub(super) names: Vec<String>,
-    /// The labels that `label_format` sets, or that a parser gives to those keys.
+    /// The labels that `label_format` sets, that a parser gives to those keys, or that `drop` removes whatever their values.
     targets: Vec<String>,
     /// Whether the targets differ from the names.
     pub(super) renames: bool,
@@ -63,6 +63,10 @@ impl Step {
                 DropKeepSelector::Name(name) => name.clone(),
                 DropKeepSelector::Where(matcher) => matcher.name.clone(),
             }));
+        }
+        if let PipelineStage::Drop(choices) = stage {
+            let plain = |choice: &_| if let DropKeepSelector::Name(name) = choice { Some(name.clone()) } else { None };
+            targets.extend(choices.iter().filter_map(plain));
         }
         let kind = match stage {
             PipelineStage::Filter(_) | PipelineStage::Labels(_) | PipelineStage::Search(_) | PipelineStage::Unicode => {
@@ -95,6 +99,11 @@ impl Step {
     pub(super) fn may_remove(&self, label: &str) -> bool {
         matches!(self.kind, StepKind::Drop | StepKind::Keep)
             && self.names.iter().any(|name| name == label) == (self.kind == StepKind::Drop)
+    }
+
+    /// Like [`Self::may_remove`], unless that depends on the label's value.
+    pub(super) fn removes(&self, label: &str) -> bool {
+        self.may_remove(label) && (self.kind == StepKind::Keep || self.targets.iter().any(|target| target == label))
     }
 
     /// Returns true if this is a `label_format` that sets the label.

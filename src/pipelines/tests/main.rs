@@ -262,6 +262,9 @@ fn a_kafka_message_loses_the_secrets_that_the_whole_pipeline_would_not_store() {
         (&parser.replace("| pattern", "!= `ann` | pattern"), "login ann failed", "login ann failed |"),
         (rewrite, "level=debug msg=paid pin=1234", "pin=[REDACTED] |"),
         (parser, "login hunter22! hunter22!", "login [REDACTED] [REDACTED] |"),
+        (&format!("{{kind='redact', builtin=['email']}}, {parser}"), "login a@b.com 123", "[REDACTED] [REDACTED] |"),
+        (&parser.replace("}, {", "}, {kind='redact', builtin=['email']}, {"), "login a@b.com 123", "] [REDACTED] |"),
+        (&rewrite.replace("level!=`debug`", "msg!=``"), "level=info msg=paid pin=1234", "pin=[REDACTED] |"),
         (parser, "login 1 1", "login 1 [REDACTED] |"),
         (&format!("{{kind='redact', patterns=['ann']}}, {parser}"), "login ann 1234", "[REDACTED] [REDACTED] |"),
         (path, r#"{"db":{"pin":"a\u0026b"},"level":"debug"}"#, r#"{"db":{"pin":"[REDACTED]"},"level":"debug"}"#),
@@ -291,6 +294,45 @@ fn a_document_that_stays_whole_is_redacted_like_one_that_is_split() {
     assert!(!shown(&run_decoded("{kind='redact', fields=['ssn'], match='| team=`pay`'}", &cut))[0].contains("6789"));
     let other = run_decoded("{kind='redact', fields=['ssn'], match='| team=`pay`'}", r#"{"ssn":"6789","team":"web"}"#);
     assert!(shown(&other)[0].contains("6789"));
+}
+
+#[test]
+fn a_secret_that_a_parser_has_decoded_leaves_the_line_in_which_it_is_escaped() {
+    let stages = pipeline("{kind='logql', query='| json pin=`creds.p`'}, {kind='redact', fields=['pin']}");
+    for secret in [r"a\u0026b", r"gehe\u00efm", r#"a\"b\\"#, r"\ud83d\ude00x", r"\/\/"] {
+        let line = format!(r#"{{"creds":{{"p":"{secret}"}},"note":"a\nb"}}"#);
+        let raw = stages.redact(&stream(&[&line], &[]), &BOUNDS, limits::LINE_BYTES_MAX, &Pace::unlimited()).unwrap();
+        assert_eq!(only_line(&raw), Some(line.replace(secret, "[REDACTED]").as_str()));
+        assert_eq!(redacted(&stages, &line), line.replace(secret, "#"));
+    }
+}
+
+#[test]
+fn a_filter_on_a_member_of_a_document_that_stays_whole_destroys_nothing() {
+    for stage in ["kind='drop', match='| team!=`web`'", "kind='logql', query='| team=`web`'"] {
+        let (stored, counts) = run_decoded(&format!("{{{stage}}}"), r#"{"team":"web","order":4711}"#);
+        assert_eq!((stored.len(), counts.failed), (1, 1), "{stage}");
+        assert!(run_decoded(&format!("{{{stage}}}"), r#"{"order":4711}"#).0.is_empty(), "{stage}");
+    }
+    let masked = run_decoded("{kind='redact', patterns=['4711'], match='| team!=`web`'}", r#"{"team":"web","a":4711}"#);
+    assert!(shown(&masked)[0].contains("4711"));
+}
+
+#[test]
+fn a_document_that_is_too_large_to_split_loses_its_dropped_and_secret_members() {
+    let stages = [
+        "kind='logql', query='| json | drop user_ssn'",
+        "kind='logql', query='| keep trace'",
+        "kind='redact', fields=['user.ssn']",
+    ];
+    for (stage, lines) in stages.iter().flat_map(|stage| [(stage, 10_000), (stage, 40_000)]) {
+        let document =
+            format!(r#"{{"message":"failed","user":{{"ssn":"6789"}},"trace":"{}"}}"#, "at line ".repeat(lines));
+        let stored = shown(&run_decoded(&format!("{{{stage}}}"), &document)).remove(0);
+        assert!(!stored.contains("6789") && stored.contains("failed") && stored.contains("at line"), "{stage}");
+    }
+    let line = r#"{"user":{"ssn":"6789"}}"#;
+    assert_eq!(only_line(&run_decoded(&format!("{{{}}}", stages[0]), line)), Some(line));
 }
 
 #[test]

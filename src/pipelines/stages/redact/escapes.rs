@@ -153,11 +153,36 @@ fn find_in_document(text: &[u8], spans: &mut Vec<Range<usize>>, find: Detector<'
 /// Returns the character whose escape starts the text inside a JSON string, and the length of that escape.
 fn in_string(text: &[u8]) -> Option<(char, usize)> {
     match text {
-        [b'\\', b'u', ..] => first_character(text).filter(|(_, length)| *length == ESCAPE_BYTES),
+        [b'\\', b'u', ..] => {
+            first_character(text).filter(|(_, length)| *length == ESCAPE_BYTES).or_else(|| surrogate_pair(text))
+        }
         [b'\\', b'n', ..] => Some(('\n', 2)),
         [b'\\', b'r', ..] => Some(('\r', 2)),
         [b'\\', b't', ..] => Some(('\t', 2)),
         [b'\\', own @ (b'"' | b'\\' | b'/'), ..] => Some((char::from(*own), 2)),
         _ => None,
     }
+}
+
+fn surrogate_pair(text: &[u8]) -> Option<(char, usize)> {
+    let unit = |escape: &[u8]| u16::from_str_radix(std::str::from_utf8(escape.strip_prefix(br"\u")?).ok()?, 16).ok();
+    let units = text.get(..2 * ESCAPE_BYTES)?.chunks(ESCAPE_BYTES).map_while(unit);
+    Some((char::decode_utf16(units).next()?.ok()?, 2 * ESCAPE_BYTES))
+}
+
+/// Finds the values that a parser has decoded from a text, where that spells them with escapes.
+pub(super) fn find_escaped(text: &[u8], values: &[&[u8]], spans: &mut Vec<Range<usize>>) {
+    find_escaped_in_nested(text, values, spans, NESTED_DOCUMENTS_MAX);
+}
+
+fn find_escaped_in_nested(text: &[u8], values: &[&[u8]], spans: &mut Vec<Range<usize>>, levels: usize) {
+    if levels == 0 || values.is_empty() || memchr::memchr(b'\\', text).is_none() {
+        return;
+    }
+    let mut found = Vec::new();
+    find_in_translation(text, &mut found, in_string, |text, spans| {
+        spans.extend(values.iter().flat_map(|value| super::repetitions(text, value)));
+        find_escaped_in_nested(text, values, spans, levels - 1);
+    });
+    spans.extend(found.into_iter().filter(|span| text[span.clone()].contains(&b'\\')));
 }

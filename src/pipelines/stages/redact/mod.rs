@@ -29,7 +29,7 @@ use millpond_base::record::SharedText;
 use serde::Deserialize;
 
 use self::binary::Content;
-use self::escapes::{find_in_strings, find_in_translation, has_json_character, json_character};
+use self::escapes::{find_escaped, find_in_strings, find_in_translation, has_json_character, json_character};
 use self::keys::SecretKeys;
 use self::patterns::{SecretPattern, is_key_material};
 use self::values::DOUBLED_QUOTE;
@@ -121,9 +121,11 @@ impl Stage for RedactStage {
         let of_line: BTreeSet<&[u8]> =
             spans.iter().map(|span| &line.as_bytes()[span.clone()]).filter(|secret| !is_keyword(secret)).collect();
         self.find_builtins_in(line.as_bytes(), &line_content, &mut spans);
-        for (at, secret) in record.unstored_secrets.drain(..).enumerate() {
-            spans.extend(places(line.as_bytes(), secret.as_bytes(), at < REDACTION_SEARCHED_SECRETS_MAX));
+        let unstored = std::mem::take(&mut record.unstored_secrets);
+        for (at, secret) in unstored.iter().map(SharedText::as_bytes).enumerate() {
+            spans.extend(places(line.as_bytes(), secret, &of_line, at < REDACTION_SEARCHED_SECRETS_MAX));
         }
+        self.find_escaped_values(record, &unstored, &mut spans);
         let paired = self.paired_fields(record);
         let of_fields = self.find_named_values(record, &paired, &of_line, &mut spans);
         // A field such as `secret_namespace` may repeat a label, so its value is searched only in other fields.
@@ -213,12 +215,19 @@ fn occurrences<'t>(text: &'t [u8], secret: &'t [u8]) -> impl Iterator<Item = Ran
     memmem::find_iter(text, secret).map(|at| at..at + secret.len())
 }
 
-/// Returns where a value was taken from the line, and where it is repeated unless it may recur by chance.
-fn places(line: &[u8], value: &[u8], may_search: bool) -> Vec<Range<usize>> {
+/// Returns where a value was taken from the line, and where it is repeated unless it may recur by chance. If the line has changed since, any
+/// place may be the right one, unless the value is among those that the detectors have `found`.
+fn places(line: &[u8], value: &[u8], found: &BTreeSet<&[u8]>, may_search: bool) -> Vec<Range<usize>> {
     let source = value.first().and_then(|first| line.element_offset(first)).map(|at| at..at + value.len());
-    let is_searched = is_unique(value) || source.is_none() && value.len() >= SEARCHED_SECRET_BYTES_MIN;
-    let found = (may_search && is_searched).then(|| Vec::from_iter(repetitions(line, value)));
-    found.filter(|found| found.len() == 1 || is_unique(value)).into_iter().flatten().chain(source).collect()
+    let is_lost = source.is_none() && !value.is_empty() && !is_keyword(value) && !found.contains(value);
+    let mut places = Vec::from_iter(source);
+    if may_search && (is_lost || is_unique(value)) {
+        places.extend(repetitions(line, value));
+        if places.is_empty() {
+            places.extend(occurrences(line, value));
+        }
+    }
+    places
 }
 
 /// Returns true for a value that cannot recur by chance, unlike a word or a number, such as the value of `token_type` or `token_count`.
@@ -334,6 +343,20 @@ impl RedactStage {
         let Some(keys) = &self.keys else { return Vec::new() };
         let paired = record.earlier.iter().chain([&record.record]).flat_map(|it| keys.paired_fields(&it.metadata));
         paired.filter(|name| !self.is_exempt(name.as_bytes())).collect()
+    }
+
+    /// Finds the values of secret fields, present or past, where the line has them with escapes.
+    fn find_escaped_values(&self, record: &PipelineRecord, unstored: &[SharedText], spans: &mut Vec<Range<usize>>) {
+        let line = record.record.line.as_bytes();
+        if self.keys.is_none() || memchr::memchr(b'\\', line).is_none() {
+            return;
+        }
+        let fields = record.earlier.iter().chain([&record.record]).flat_map(|it| &it.metadata);
+        let values = fields.filter(|(name, _)| self.redacts(name.as_str())).map(|(_, value)| value).chain(unstored);
+        // No encoder escapes a letter or a digit of ASCII.
+        let values = values.map(SharedText::as_bytes).filter(|value| !value.iter().all(u8::is_ascii_alphanumeric));
+        let values = Vec::from_iter(BTreeSet::from_iter(values).into_iter().take(REDACTION_SEARCHED_SECRETS_MAX));
+        find_escaped(line, &values, spans);
     }
 
     /// Finds the values of secret fields and labels where the line does not name them, as in a row of a table or a sentence.
