@@ -1,5 +1,5 @@
 //! Lets a new rule go on where its predecessors have stopped. Otherwise an edit or a move would skip the evaluations that wait for senders,
-//! and the matches that wait for a notification.
+//! and the records that arrive between the two requests of a move.
 //!
 //! The node that stores a group decides this once, and puts the result into the rule's origin, so every evaluator does the same.
 
@@ -100,9 +100,9 @@ pub struct Predecessor {
     succeeds: Option<u64>,
     ancestors: Vec<u64>,
     lineage: Lineage,
-    /// Where a match rule has last notified.
+    /// The shards' ends. A match rule notifies of the earlier records itself.
     offsets: Option<Vec<u64>>,
-    /// When it did.
+    /// When it has last notified.
     notified_at: Option<i64>,
     silence: Option<Silence>,
     /// The ids of the states with its alerts: its own, or those that it waits for.
@@ -112,12 +112,12 @@ pub struct Predecessor {
 }
 
 impl Predecessor {
-    /// `through` is the time through which the rule is known to be evaluated.
-    pub fn of(rule: &Rule, state: Option<&RuleState>, through: i64, now: i64) -> Self {
+    /// `through` is the time through which a metric rule is known to be evaluated.
+    pub fn of(rule: &Rule, state: Option<&RuleState>, through: i64, ends: &[u64], now: i64) -> Self {
         let Rule { origin, likeness, .. } = rule;
         let stored = state.map_or(origin.lineage().first, |state| state.resumes_at(origin));
         let first = match stored.max(through) {
-            _ if rule.is_match_rule() => stored,
+            _ if rule.is_match_rule() => now,
             // A successor with a shorter interval does not make up for the past.
             through if rule.schedule.after(through) > now => now,
             through => through,
@@ -128,7 +128,7 @@ impl Predecessor {
             succeeds: origin.succeeds,
             ancestors: origin.ancestors.clone(),
             lineage: Lineage { first, ..origin.lineage() },
-            offsets: state.and_then(|state| state.offsets.clone()).or_else(|| origin.offsets.clone()),
+            offsets: rule.is_match_rule().then(|| ends.to_vec()),
             notified_at: state.filter(|_| rule.is_match_rule()).map(|state| state.notified_at),
             silence: origin.silence,
             active: match state {
@@ -149,31 +149,11 @@ impl Predecessor {
     }
 
     fn leave_to(&self, origin: &mut RuleOrigin) {
-        origin.offsets = origin.offsets.as_deref().map(|own| self.rewind(own));
+        if let (Some(own), Some(earlier)) = (&origin.offsets, &self.offsets) {
+            // A shard that was added meanwhile is left out, and so read from its start.
+            origin.offsets = Some(own.iter().zip(earlier).map(|(own, earlier)| *own.min(earlier)).collect());
+        }
         origin.inherited = Some(origin.lineage().join(self.lineage));
-    }
-
-    /// Returns the offsets from which a rule reads what either of the two has left. A shard that one does not know is read from its start.
-    fn rewind(&self, own: &[u64]) -> Vec<u64> {
-        own.iter().zip(self.offsets.as_deref().unwrap_or(own)).map(|(own, earlier)| *own.min(earlier)).collect()
-    }
-
-    pub fn has_successor_in(&self, group: &StoredGroup) -> bool {
-        group.origins.iter().any(|origin| origin.succeeds == Some(self.id))
-    }
-
-    /// Returns true for a match rule that was added just before this one is removed, and looked unrelated then.
-    pub fn has_heir(&self, Rule { origin, likeness, .. }: &Rule) -> bool {
-        (likeness.query == self.likeness.query || likeness.alerts == self.likeness.alerts)
-            && self.is_recent(origin.since)
-            && origin.offsets.as_deref().is_some_and(|own| self.rewind(own) != own)
-    }
-
-    /// Makes an heir read the matches that this rule has collected.
-    pub fn hand_over(&self, heir: &Rule, state: &mut RuleState) {
-        state.evaluated_at = state.resumes_at(&heir.origin).min(self.lineage.first);
-        state.offsets = state.offsets.as_deref().or(heir.origin.offsets.as_deref()).map(|own| self.rewind(own));
-        state.generation += 1;
     }
 }
 

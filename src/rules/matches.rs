@@ -69,6 +69,12 @@ fn field<'a>(record: &'a ResultRecord, name: &str) -> Option<&'a str> {
         .or_else(by_number)
 }
 
+/// Raises each shard's offset to that in `least`.
+pub fn advance(offsets: &mut Vec<u64>, least: &[u64]) {
+    offsets.resize(offsets.len().max(least.len()), 0);
+    offsets.iter_mut().zip(least).for_each(|(offset, least)| *offset = (*offset).max(*least));
+}
+
 impl MatchBatch {
     pub fn new(offsets: Vec<u64>) -> Self {
         Self { offsets, groups: BTreeMap::new() }
@@ -78,18 +84,10 @@ impl MatchBatch {
         self.groups.is_empty()
     }
 
-    /// Returns the time of its notification, if that is due. `is_partial` says that the rule has more to read.
-    pub fn due_at(&self, rule: &Rule, notified_at: i64, now: i64, is_partial: bool) -> Option<i64> {
-        let silence = rule.identity.silence;
+    pub fn is_due(&self, rule: &Rule, notified_at: i64, now: i64) -> bool {
         // A notification that was silenced does not delay the first one after the silence.
-        let was_unheard = silence.is_some_and(|it| it.covers(notified_at) && it.until <= now);
-        let is_collecting = |at: i64| !was_unheard && (0..rule.schedule.interval).contains(&(at - notified_at));
-        // The matches that were being collected when a silence began are notified at once, and dated before it.
-        let is_earlier =
-            |at: &i64| notified_at < *at && is_collecting(*at) && self.groups.values().any(|it| it.earliest < *at);
-        let before_silence = silence.filter(|it| it.covers(now)).map(|it| it.from - 1).filter(is_earlier);
-        let is_due = !self.is_empty() && (!is_collecting(now) || before_silence.is_some() && !is_partial);
-        is_due.then(|| before_silence.unwrap_or(now))
+        let was_unheard = rule.identity.silence.is_some_and(|it| it.covers(notified_at) && it.until <= now);
+        !self.is_empty() && (was_unheard || !(0..rule.schedule.interval).contains(&(now - notified_at)))
     }
 
     pub fn label_bytes(&self) -> usize {

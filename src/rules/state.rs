@@ -13,10 +13,11 @@ use millpond_query::deletion::Deletion;
 use serde::{Deserialize, Serialize};
 
 use crate::alerts::{Alert, Change, Transition};
+use crate::matches::advance;
 use crate::records::is_deleted;
 use crate::rule::RuleIdentity;
 use crate::silence::Silence;
-use crate::stored::{self, RuleOrigin};
+use crate::stored::{self, RuleOrigin, StoredGroup};
 
 /// Where a notification goes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -37,6 +38,16 @@ pub struct Notification {
     /// Those that have it or wait for it, which must not get it again if it is passed on.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub addressees: BTreeSet<Destination>,
+}
+
+/// What a removed match rule needs to notify of its last matches. It is stored before the removal, and has no effect if that fails.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ending {
+    /// The rule, in a group of its own.
+    pub group: StoredGroup,
+    /// The end of each shard, or `u64::MAX` for one that was unavailable.
+    pub offsets: Vec<u64>,
+    pub at: i64,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -61,6 +72,8 @@ pub struct RuleState {
     /// The id of the first rule that had this state, if that was another.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_id: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ending: Option<Ending>,
     /// Oldest first.
     pub outbox: Vec<Notification>,
 }
@@ -103,6 +116,7 @@ impl RuleState {
             notified: Vec::new(),
             former: BTreeMap::new(),
             first_id: None,
+            ending: None,
             outbox: Vec::new(),
         }
     }
@@ -130,6 +144,27 @@ impl RuleState {
             moved.former.extend(moved.notified.drain(..).map(|name| (name, self.notified_at)));
         }
         (heir.alerts.is_empty() && heir.outbox.is_empty() && stored::fits(&moved)).then_some(moved)
+    }
+
+    /// Prepares the removal of a match rule. Of two requests that do so at once, either may win, so the later offsets hold.
+    pub fn prepare_end(&mut self, mut ending: Ending) {
+        if let Some(earlier) = &self.ending {
+            advance(&mut ending.offsets, &earlier.offsets);
+        }
+        self.ending = Some(ending);
+    }
+
+    /// Returns the ending, unless the rule has read all that lies before it.
+    pub fn into_unreached_ending(self) -> Option<Ending> {
+        let reached = |ending: &Ending, own: &Vec<u64>| {
+            own.len() >= ending.offsets.len() && own.iter().zip(&ending.offsets).all(|(own, end)| own >= end)
+        };
+        self.ending.filter(|ending| !self.offsets.as_ref().is_some_and(|own| reached(ending, own)))
+    }
+
+    /// Returns a match rule's next offset in each shard.
+    pub fn position(&self, origin: &RuleOrigin) -> Vec<u64> {
+        self.offsets.clone().or_else(|| origin.offsets.clone()).unwrap_or_default()
     }
 
     /// Returns the time from which a rule goes on. A match rule's offsets may be those of a predecessor.
@@ -267,11 +302,8 @@ impl RuleState {
     /// Returns the evaluation that ends the alerts of a deleted rule.
     pub fn ended(&self, at: i64) -> Evaluated {
         let alerts = self.alerts.iter().filter(|alert| alert.matched.is_none());
-        Evaluated {
-            at,
-            transitions: alerts.map(|alert| Transition::end(alert.clone(), at)).collect(),
-            ..Evaluated::default()
-        }
+        let transitions = alerts.map(|alert| Transition::end(alert.clone(), at)).collect();
+        Evaluated { at, alerts: Vec::new(), offsets: self.offsets.clone(), transitions }
     }
 
     /// Returns the change that raises the alert of a rule that keeps failing, or without `failure` ends it. `None` if it is so already.

@@ -3,6 +3,7 @@
 //! Groups and states are MessagePack with field names, compressed with zstd, because their texts and labels repeat. Their names start with
 //! a hash of the tenant, so a tenant's objects can be listed without decoding others.
 
+use std::collections::BTreeMap;
 use std::io::Read as _;
 
 use millpond_base::limits;
@@ -30,17 +31,20 @@ pub struct OwnedGroup {
 }
 
 /// Where a rule began. It is kept while the rule is edited.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleOrigin {
     /// The name of the rule's state in the catalogue. It is never reused.
     pub id: String,
     /// The rule is not evaluated for earlier times, except in the place of a predecessor.
     pub since: i64,
-    /// For a match rule, the end of each shard when it was stored, or the position of one with its query. It alerts on the records from there on.
+    /// For a match rule, the end of each shard when it was stored, or when its predecessor was removed. It alerts on the records from there on.
     pub offsets: Option<Vec<u64>>,
     /// The last silence, which may have ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silence: Option<Silence>,
+    /// For a match rule, the end of each shard when that began. It does not silence earlier records.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silence_offsets: Vec<u64>,
     /// The id under which an earlier rule has stored this one's metric. Sharing it keeps both from storing the same time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub samples_id: Option<String>,
@@ -61,6 +65,10 @@ pub struct RuleOrigin {
 }
 
 impl RuleOrigin {
+    fn new(id: String, since: i64, offsets: Option<Vec<u64>>, silence: Option<Silence>) -> Self {
+        Self { id, since, offsets, silence, ..Self::default() }
+    }
+
     pub fn samples_id(&self) -> &str {
         self.samples_id.as_ref().unwrap_or(&self.id)
     }
@@ -172,13 +180,19 @@ impl OwnedGroup {
     pub fn key(&self) -> String {
         group_key(&self.tenant, &self.namespace, &self.spec.name)
     }
+
+    /// Returns the id of the rule at this index, if it is added `now`.
+    fn rule_id(&self, at: usize, now: i64) -> String {
+        let hash = xxh3_64(&serialize(&(self.key(), at, &self.spec.rules[at].name, now)));
+        format!("{}{hash:016x}", tenant_prefix(&self.tenant))
+    }
 }
 
 impl StoredGroup {
     /// Prepares a group that replaces `old`. `offsets` has the shards' ends for each match rule, and `None` for every other rule.
     ///
     /// As in Prometheus, a rule keeps its alerts if its name and labels are unchanged. A match rule keeps its position as long as its name
-    /// is unchanged, so that an edit skips no record. With another selector all rules begin anew, because other callers see their alerts.
+    /// is unchanged; see also [`Self::renew_edited`]. With another selector all rules begin anew, because other callers see their alerts.
     pub fn new(group: OwnedGroup, old: Option<&Self>, now: i64, offsets: Vec<Option<Vec<u64>>>) -> Self {
         let old = old.filter(|old| old.group.selector == group.selector);
         let mut earlier: Vec<(&RuleSpec, &RuleOrigin)> =
@@ -200,29 +214,36 @@ impl StoredGroup {
                 *kept = earlier.iter().position(is_same).map(|at| earlier.remove(at).1.clone());
             }
         }
-        let key = group.key();
         let origins = rules().zip(kept).enumerate().map(|(at, ((rule, offsets), kept))| {
             kept.unwrap_or_else(|| {
-                let id = format!(
-                    "{}{:016x}",
-                    tenant_prefix(&group.tenant),
-                    xxh3_64(&serialize(&(&key, at, &rule.name, now)))
-                );
                 let silence = silences.iter().find(|(name, _)| **name == rule.name).map(|(_, silence)| *silence);
-                RuleOrigin {
-                    id,
-                    since: now,
-                    offsets: offsets.clone(),
-                    silence,
-                    samples_id: None,
-                    first_offset: None,
-                    inherited: None,
-                    succeeds: None,
-                    ancestors: Vec::new(),
-                    handover: None,
-                }
+                RuleOrigin::new(group.rule_id(at, now), now, offsets.clone(), silence)
             })
         });
         Self { origins: origins.collect(), group }
+    }
+
+    /// Turns each match rule whose query differs from that in `old` into a new one, without offsets yet. The old one then ends like a
+    /// deleted rule, so every record meets the query that was in force when it arrived.
+    pub fn renew_edited(&mut self, old: &Self, now: i64) {
+        let earlier = BTreeMap::from_iter(old.origins.iter().map(|origin| &origin.id).zip(&old.group.spec.rules));
+        for (at, (rule, origin)) in self.group.spec.rules.iter().zip(&mut self.origins).enumerate() {
+            let is_edited = |old: &&RuleSpec| (&old.query, old.is_search) != (&rule.query, rule.is_search);
+            if origin.offsets.is_some() && earlier.get(&origin.id).is_some_and(is_edited) {
+                *origin = RuleOrigin::new(self.group.rule_id(at, now), now, Some(Vec::new()), origin.silence);
+            }
+        }
+    }
+
+    /// Returns each match rule that `new` lacks, in a group of its own.
+    pub fn ended_by<'a>(&'a self, new: Option<&'a Self>) -> impl Iterator<Item = Self> + 'a {
+        let mut empty = self.group.clone();
+        empty.spec.rules.clear();
+        let rules = self.group.spec.rules.iter().zip(&self.origins).filter(|(_, origin)| origin.offsets.is_some());
+        rules.filter(move |(_, origin)| new.is_none_or(|new| !new.has_rule(&origin.id))).map(move |(rule, origin)| {
+            let mut group = empty.clone();
+            group.spec.rules.push(rule.clone());
+            Self { group, origins: vec![origin.clone()] }
+        })
     }
 }

@@ -22,7 +22,7 @@ use crate::records::SamplesRead;
 use crate::rule::{External, Rule, Sample};
 use crate::schedule::Schedule;
 use crate::silence::Silence;
-use crate::state::{Destination, Evaluated, RuleState};
+use crate::state::{Destination, Ending, Evaluated, RuleState};
 use crate::stored::{OwnedGroup, StoredGroup};
 
 const MINUTE: i64 = 60_000_000_000;
@@ -229,7 +229,7 @@ fn a_new_rule_waits_only_for_the_alerts_of_the_closest_rules_with_its_name_and_l
     let others = Vec::from_iter(old.iter().map(|rule| {
         let mut state = RuleState::new(rule.identity.clone());
         evaluate(&mut state, rule, 0, &["a"]);
-        Predecessor::of(rule, Some(&state), 0, 0)
+        Predecessor::of(rule, Some(&state), 0, &[], 0)
     }));
     for (own, expected) in
         [(chat, &[0, 2][..]), (pager, &[1]), ("receivers: [other], for: 1h", &[1]), ("labels: {a: b}", &[])]
@@ -627,7 +627,8 @@ fn group_with(old: Option<&StoredGroup>, now: i64, rules: &[(&str, &str)]) -> St
 }
 
 fn left_by(group: &StoredGroup, through: i64, now: i64) -> Vec<Predecessor> {
-    Rule::all_of(group).unwrap().iter().map(|rule| Predecessor::of(rule, None, through, now)).collect()
+    let left = |rule: &Rule| Predecessor::of(rule, None, through, &[now.cast_unsigned()], now);
+    Rule::all_of(group).unwrap().iter().map(left).collect()
 }
 
 #[test]
@@ -667,30 +668,41 @@ fn a_match_rule_continues_the_most_similar_one_with_its_query_even_if_that_has_j
     let removed = none.clone().with(&left_by(&digest, 0, 10), 10);
     let late = 10 + millpond_base::time::nanos(limits::RULE_MOVE_WITHIN);
     for (name, interval, now, offset) in
-        [("A", "1h", 20, 1), ("B", "2h", 20, 1), ("B", "1s", 20, 2), ("B", "2h", late, late)]
+        [("A", "1h", 20, 10), ("B", "2h", 20, 10), ("B", "1s", 20, 20), ("B", "2h", late, late)]
     {
         assert_eq!(offset_of(&match_rule(name, interval, now, &[&pager], &removed)), offset, "{name} {interval}");
     }
-    assert_eq!(offset_of(&match_rule("A", "1s", 20, &[&digest, &pager], &none)), 2);
 }
 
 #[test]
-fn a_match_rule_stands_for_all_that_are_equally_likely_and_a_copy_only_until_it_is_edited() {
-    let none = RemovedRules::default();
-    let [digest, pager] = [("1h", 1), ("1s", 2)].map(|(interval, now)| match_rule("A", interval, now, &[], &none));
-    assert_eq!(offset_of(&match_rule("A", "2h", 20, &[&pager, &digest], &none)), 1);
-    let (mut copy, removed) = (match_rule("A", "1h", 5, &[&digest], &none), none.with(&left_by(&digest, 0, 10), 10));
-    copy.origins[0].offsets = Some(vec![6]);
-    assert_eq!(offset_of(&match_rule("A", "1h", 20, &[&copy], &removed)), 6);
-    copy.group.spec.interval = Duration::from_secs(1);
-    assert_eq!(offset_of(&match_rule("A", "1h", 20, &[&copy], &removed)), 1);
+fn a_match_rule_with_another_query_is_a_new_one_and_the_old_one_ends() {
+    let old = group_with(None, 1, &[("A", r#"{a="1"} |= "a b""#), ("B", r#"{a="2"}"#), ("C", "vector(1)")]);
+    let mut new = group_with(Some(&old), 2, &[("A", r#"{a="1"} |= "ab""#), ("B", r#"{a="2"}"#), ("C", "vector(2)")]);
+    new.renew_edited(&old, 2);
+    assert_eq!(new.origins[1..], old.origins[1..]);
+    let ended = Vec::from_iter(old.ended_by(Some(&new)).map(|it| (it.group.spec.rules, it.origins)));
+    assert_eq!(ended, [(old.group.spec.rules[..1].to_vec(), old.origins[..1].to_vec())]);
+}
+
+#[test]
+fn an_ending_stays_reached_when_the_rules_alerts_end() {
+    let group = group_with(None, 1, &[("A", r#"{a="1"}"#)]);
+    let mut state = RuleState::new(Rule::all_of(&group).unwrap().remove(0).identity);
+    for offsets in [vec![9, 3], vec![7, 4]] {
+        state.prepare_end(Ending { group: group.clone(), offsets, at: 2 });
+    }
+    state.offsets = Some(vec![8, 4]);
+    assert_eq!(state.clone().into_unreached_ending().unwrap().offsets, [9, 4]);
+    state.offsets = Some(vec![9, 4]);
+    state.record(state.ended(3), &[], usize::MAX).unwrap();
+    assert_eq!(state.into_unreached_ending(), None);
 }
 
 #[test]
 fn the_last_notification_of_a_removed_match_rule_is_known_for_hours() {
     let rule = |name| Rule::all_of(&match_rule(name, "1h", 1, &[], &RemovedRules::default())).unwrap().remove(0);
     let state = RuleState { notified_at: 5, ..RuleState::new(rule("A").identity) };
-    let removed = RemovedRules::default().with(&[Predecessor::of(&rule("A"), Some(&state), 0, 10)], 10);
+    let removed = RemovedRules::default().with(&[Predecessor::of(&rule("A"), Some(&state), 0, &[10], 10)], 10);
     for (name, minutes, notified_at) in [("A", 60, Some(5)), ("B", 60, None), ("A", 300, None)] {
         assert_eq!(removed.clone().with(&[], minutes * MINUTE).notified_at(rule(name).likeness), notified_at);
         assert_eq!(offset_of(&match_rule(name, "1h", minutes * MINUTE, &[], &removed)), minutes * MINUTE);
@@ -713,12 +725,10 @@ fn rules_of_one_name_keep_their_own_positions_when_they_are_reordered() {
 fn a_removed_rule_is_continued_only_once() {
     let first = match_rule("A", "1h", 1, &[], &RemovedRules::default());
     let removed = RemovedRules::default().with(&left_by(&first, 0, 10), 10);
-    let mut second = match_rule("B", "1h", 11, &[], &removed);
-    assert_eq!(offset_of(&second), 1);
-    // It has notified of those matches.
-    second.origins[0].offsets = Some(vec![12]);
-    assert_eq!(offset_of(&match_rule("A", "1h", 20, &[&second], &removed)), 12);
-    assert_eq!(offset_of(&match_rule("A", "1h", 20, &[], &removed.with(&left_by(&second, 0, 15), 15))), 12);
+    let second = match_rule("B", "1h", 11, &[], &removed);
+    assert_eq!(offset_of(&second), 10);
+    assert_eq!(offset_of(&match_rule("A", "1h", 20, &[&second], &removed)), 20);
+    assert_eq!(offset_of(&match_rule("A", "1h", 20, &[], &removed.with(&left_by(&second, 0, 15), 15))), 15);
 }
 
 #[test]
@@ -754,25 +764,18 @@ fn a_relabelled_recording_rule_stores_its_samples_under_the_first_id() {
 }
 
 #[test]
-fn a_match_rule_keeps_its_position_if_its_query_is_edited_together_with_its_name_or_its_group() {
+fn a_match_rule_begins_where_the_old_one_ends_if_its_query_is_edited_together_with_its_name_or_its_group() {
     let old = group_with(None, 1, &[("A", r#"{a="1"}"#)]);
-    let (id, gone) = (&old.origins[0].id, left_by(&old, 0, 9));
+    let (id, gone) = (&old.origins[0].id, left_by(&old, 0, 5));
     let (removed, earlier) = (
         Predecessors { removed: gone.clone(), ..Predecessors::default() },
         Predecessors { earlier: gone, ..Predecessors::default() },
     );
     for (name, before, predecessors, offset) in
-        [("B", Some(&old), &removed, 1), ("A", None, &earlier, 1), ("B", None, &earlier, 9)]
+        [("B", Some(&old), &removed, 5), ("A", None, &earlier, 5), ("B", None, &earlier, 9)]
     {
         let mut new = group_with(before, 9, &[(name, r#"{a="1"} != "x""#)]);
         new.take_over(before, predecessors);
-        assert_eq!((offset_of(&new), new.origins[0].is_successor_of(id)), (offset, offset == 1), "{name}");
+        assert_eq!((offset_of(&new), new.origins[0].is_successor_of(id)), (offset, offset == 5), "{name}");
     }
-    let split =
-        "{name: g, rules: [{alert: B, expr: '{a=\"1\"} != \"x\"'}, {alert: C, expr: '{a=\"1\"}', receivers: [chat]}]}";
-    let mut new = StoredGroup::new(owned(split), Some(&old), 9, vec![Some(vec![9]); 2]);
-    new.take_over(Some(&old), &removed);
-    assert_eq!(offset_of(&new), 1);
-    let added = Rule::all_of(&group_with(None, 8, &[("A", r#"{a="2"}"#)])).unwrap().remove(0);
-    assert!(earlier.earlier[0].has_heir(&added));
 }

@@ -123,40 +123,53 @@ async fn a_line_that_is_deleted_while_its_notification_waits_is_not_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rule_that_is_renamed_or_deleted_and_added_again_notifies_the_matches_that_it_had_collected() {
+async fn a_rule_that_is_split_renamed_or_deleted_notifies_of_the_matches_that_it_has_collected() {
     let receivers = Receivers::start().await;
-    let world = single_node(&receivers.table("hook", "webhook")).await;
-    let hourly = |name: &str| json!({"name": "g", "interval": "1h", "rules": [{"alert": name, "search": "panic"}]});
-    world.put_group(1, &group("other", &[json!({"alert": "Pager", "search": "panic"})])).await;
-    world.put_group(1, &hourly("Old")).await;
+    let mut world = single_node(&receivers.table("hook", "webhook")).await;
+    let hourly = |rules: &[(&str, &str)]| {
+        let rule = |(name, word): &(&str, &str)| json!({"alert": name, "expr": format!("{{env=`prod`}} |~ `{word}`")});
+        json!({"name": "g", "interval": "1h", "rules": Vec::from_iter(rules.iter().map(rule))})
+    };
+    let expect = async |name: &str, lines: &[&str]| {
+        let requests = receivers.wait_for("hook", |all| notified(all, name).len() >= lines.len()).await;
+        assert_eq!(notified(&requests, name), Vec::from_iter(lines.iter().map(|line| format!("db: {line}"))));
+    };
+    world.put_group(1, &hourly(&[("Crash", "panic|fatal")])).await;
     push(&world, &[("db", 0, "panic 1")]).await;
-    receivers.wait_for("hook", |all| notified(all, "Old").len() == 1).await;
+    expect("Crash", &["panic 1"]).await;
+
     push(&world, &[("db", 0, "panic 2")]).await;
-    receivers.wait_for("hook", |all| notified(all, "Pager").len() == 2).await;
-    world.put_group(1, &hourly("New")).await;
-    receivers.wait_for("hook", |all| !notified(all, "New").is_empty()).await;
-    assert_eq!(notified(&receivers.requests("hook"), "New"), ["db: panic 2"]);
+    world.put_group(1, &hourly(&[("Crash", "fatal"), ("Panic", "panic")])).await;
+    world.cluster.node(1).kill().unwrap();
+    world.start_node(1).await;
+    expect("Crash", &["panic 1", "panic 2"]).await;
     push(&world, &[("db", 0, "panic 3")]).await;
+    expect("Panic", &["panic 3"]).await;
+
+    push(&world, &[("db", 0, "panic 4")]).await;
     world.run(&["rules", "delete", "tests", "--node", &world.url(1)]).await;
-    world.put_group(1, &hourly("New")).await;
-    receivers.wait_for("hook", |all| notified(all, "New").len() == 2).await;
-    assert_eq!(notified(&receivers.requests("hook"), "New"), ["db: panic 2", "db: panic 3"]);
+    push(&world, &[("db", 0, "panic 5")]).await;
+    world.put_group(1, &hourly(&[("Renamed", "panic")])).await;
+    expect("Panic", &["panic 3", "panic 4"]).await;
+    expect("Renamed", &["panic 5"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rules_that_are_added_just_before_one_with_their_query_is_deleted_notify_of_its_matches() {
+async fn an_import_does_not_hide_the_matches_that_were_collected_before_it() {
     let receivers = Receivers::start().await;
     let world = single_node(&receivers.table("hook", "webhook")).await;
-    world.put_group(1, &json!({"name": "g", "interval": "1h", "rules": [{"alert": "Old", "search": "panic"}]})).await;
+    let rule = json!({"alert": "Panic", "search": "panic"});
+    world.put_group(1, &json!({"name": "g", "interval": "1h", "rules": [rule]})).await;
     push(&world, &[("db", 0, "panic 1")]).await;
-    receivers.wait_for("hook", |all| notified(all, "Old").len() == 1).await;
-    push(&world, &[("db", 0, "panic 2")]).await;
-    world.put_group(1, &group("split", &["Pager", "Chat"].map(|name| json!({"alert": name, "search": "panic"})))).await;
-    world.put_group(1, &group("g", &[json!({"alert": "Other", "search": "fatal"})])).await;
-    for name in ["Pager", "Chat"] {
-        receivers.wait_for("hook", |all| !notified(all, name).is_empty()).await;
-        assert_eq!(notified(&receivers.requests("hook"), name), ["db: panic 2"]);
-    }
+    receivers.wait_for_text("hook", "panic 1").await;
+    push(&world, &[("db", 1, "panic 2")]).await;
+    let notice = json!({"selector": "{env=`prod`}", "before": now().to_string()});
+    let (url, headers) = (format!("{}/api/v1/alerts/import", world.url(1)), [("content-type", "application/json")]);
+    assert_eq!(world.client.request(Method::PUT, &url, &headers, notice.to_string().into()).await.unwrap().status, 200);
+    push(&world, &[("db", 1, "panic imported")]).await;
+    world.put_group(1, &group("g", &[rule])).await;
+    receivers.wait_for_text("hook", "panic 2").await;
+    assert_eq!(notified(&receivers.requests("hook"), "Panic"), ["db: panic 1", "db: panic 2"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -180,14 +193,17 @@ async fn a_match_has_a_batch_label_for_alertmanager_if_another_rule_has_its_name
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silence_does_not_swallow_the_matches_that_were_collected_before_it() {
+async fn a_silence_does_not_swallow_the_matches_that_arrived_before_it_whatever_their_timestamps() {
     let receivers = Receivers::start().await;
     let world = single_node(&receivers.table("hook", "webhook")).await;
     world.put_group(1, &json!({"name": "g", "interval": "1h", "rules": [{"alert": "Panic", "search": "panic"}]})).await;
     push(&world, &[("db", 0, "panic 1")]).await;
     receivers.wait_for_text("hook", "panic 1").await;
-    push(&world, &[("db", 0, "panic 2")]).await;
+    let ahead = json!({"stream": {"service_name": "db"}, "values": [[(now() + 60 * SECOND).to_string(), "panic 2"]]});
+    let body = json!({"streams": [ahead]}).to_string();
+    assert_eq!(world.post(1, "/loki/api/v1/push", "application/json", body).await.status, 204);
     world.run(&["rules", "silence", "tests", "g", "Panic", "--for", "2h", "--node", &world.url(1)]).await;
+    push(&world, &[("db", 1, "panic late")]).await;
     receivers.wait_for("hook", |all| notified(all, "Panic") == ["db: panic 1", "db: panic 2"]).await;
 }
 
@@ -207,7 +223,8 @@ async fn a_silenced_match_does_not_delay_the_first_one_after_the_silence() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_waiting_matches_of_a_rule_that_moves_reach_its_new_receiver_with_their_lines() {
     let receivers = Receivers::start().await;
-    ["old", "down"].into_iter().for_each(|name| receivers.set_reply(name, Reply::Status(503)));
+    receivers.set_reply("old", Reply::Status(503));
+    receivers.set_reply("down", Reply::RetryAfter(600));
     let world = single_node(&["old", "down", "new"].map(|name| receivers.table(name, "webhook")).concat()).await;
     let named = |name: &str| group(name, &[json!({"alert": "Panic", "search": "panic", "receivers": [name]})]);
     world.put_group(1, &named("old")).await;
@@ -235,5 +252,5 @@ async fn a_waiting_match_keeps_its_receiver_and_gets_no_text_of_the_rule_that_re
     world.put_group(1, &group("g", &[other])).await;
     receivers.wait_for_text("chat", "Panic").await;
     receivers.set_reply("pager", Reply::Accept);
-    assert!(!receivers.wait_for_text("pager", "Panic").await.contains("logged in"));
+    assert!(!receivers.wait_for_text("pager", "panic 1").await.contains("logged in"));
 }

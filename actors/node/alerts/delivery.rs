@@ -116,7 +116,10 @@ impl Delivery {
         let Some(rule) = self.state()?.filter(is_due).map(|state| state.rule) else { return Ok(false) };
         let attempt = match &self.destination {
             Destination::History => self.store_history(&rule.tenant).await?,
-            Destination::Receiver(name) => self.notify(&name.clone(), &rule.tenant).await?,
+            Destination::Receiver(name) => match self.notify(&name.clone(), &rule.tenant).await {
+                Ok(attempt) => attempt,
+                Err(failure) => return self.pass_on(&rule).await.and(Err(failure)),
+            },
         };
         let resend_at = Instant::now() + limits::ALERT_RESEND_EVERY;
         let Some(Attempt { sequence, outcome }) = attempt else {
@@ -294,7 +297,10 @@ impl Delivery {
             };
             rule.identity.id == self.id || message.alerts.first().is_some_and(raises)
         };
-        let rule = table.continuing(&state.rule).into_iter().find(is_source).cloned();
+        let rule = match state.ending.as_ref().filter(|_| !table.rules.contains_key(&self.id)) {
+            Some(ending) => alerts.ended_rule(ending).await.ok().map(Arc::new),
+            None => table.continuing(&state.rule).into_iter().find(is_source).cloned(),
+        };
         drop(table);
         let unchanged = message.alerts.iter_mut().filter(|(_, status)| *status == AlertStatus::Unchanged);
         alerts.statuses.with(&self.id, |status| unchanged.for_each(|(alert, _)| status.refresh(alert)));

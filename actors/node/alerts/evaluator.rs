@@ -293,8 +293,12 @@ async fn remind(term: Arc<Term>, rule: Arc<Rule>) {
     }
 }
 
-/// Takes the next step for a deleted rule: hands its alerts over or resolves them, or removes its state once everything is delivered.
+/// Takes the next step for a deleted rule: notifies of its last matches, hands its alerts over or resolves them, or removes its state once
+/// everything is delivered.
 async fn retire(term: Arc<Term>, samples: Arc<SampleSenders>, rule: RuleIdentity) {
+    if match_rules::finish(&term, &rule).await {
+        return;
+    }
     let is_moved = term.hand_over(&rule).await.unwrap_or(false);
     // A client that moves a rule may remove it first.
     if !is_moved && term.state(&rule).is_ok_and(|state| state.is_active()) {

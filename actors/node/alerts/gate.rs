@@ -73,19 +73,24 @@ impl ReceiverGate {
     }
 
     /// Waits until a tenant may send a request. Fails if a reload changes the receiver meanwhile, so that none goes to its old address.
+    /// Also fails while a pause outlasts that between two retries, so that the caller can turn to a replacement.
     pub(super) async fn turn(&self, term: &Term, tenant: &str) -> Result<[OwnedSemaphorePermit; 2], RuleFailure> {
         let mut config = term.alerts.context.config.subscribe();
         let changed = async { drop(config.wait_for(|it| !it.cluster.alerts.receivers.contains(&self.receiver)).await) };
         let turn = async {
             let turn = self.turns.acquire(tenant).await;
             let permit = Arc::clone(&self.requests).acquire_owned().await.expect("the semaphore is never closed");
-            sleep_until(self.hold(Duration::ZERO)).await;
-            [turn, permit]
+            let not_before = self.hold(Duration::ZERO);
+            if not_before > Instant::now() + limits::RULE_RETRY.1.max(self.receiver.pause()) {
+                return Err(RuleFailure::Transient("it has asked for a pause".to_owned()));
+            }
+            sleep_until(not_before).await;
+            Ok([turn, permit])
         };
         tokio::select! {
             biased;
             () = changed => Err(RuleFailure::Transient("its settings have changed".to_owned())),
-            turn = turn => Ok(turn),
+            turn = turn => turn,
         }
     }
 

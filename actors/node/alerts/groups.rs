@@ -5,15 +5,15 @@ use std::sync::{Arc, Mutex};
 
 use millpond_api::config::{ConfigProblem, ProblemEffect, ProblemSubject};
 use millpond_core::access::{StreamScope, tenant_share};
-use millpond_core::cluster::{Catalogue, ClusterCommand, ClusterState, Versioned};
+use millpond_core::cluster::{ClusterCommand, ClusterState};
 use millpond_core::config::AlertSettings;
 use millpond_core::id::ClusterVersion;
 use millpond_core::limits;
 use millpond_core::matcher::Matcher;
-use millpond_core::rules::lineage::Predecessor;
 use millpond_core::rules::rule::{Rule, RuleQuery};
 use millpond_core::rules::stored::{self, OwnedGroup, StoredGroup};
 
+use super::lineage::Removal;
 use super::report::time;
 use super::table::{CompiledGroup, RuleTable};
 use super::{AlertsHandle, RuleFailure};
@@ -162,16 +162,19 @@ impl AlertsHandle {
                 .filter(|_| mode != PutMode::ReplaceSelector)
                 .map_or(&group.selector, |old| &old.value.group.selector)
                 .clone();
-            let (owned, known) = (OwnedGroup { selector, ..group.clone() }, (cluster.catalogue(), &*table));
-            let (new, removed) = self.prepare(&owned, old.as_ref(), &is_match, known).await?;
+            let (owned, before) = (OwnedGroup { selector, ..group.clone() }, old.as_ref().map(|old| &old.value));
+            let (new, removal) = self.prepare(&owned, before, &is_match, (&cluster, &table)).await?;
             *lock_unpoisoned(&kept) = describe_kept(&group, &new, &table, self.now());
-            let command = old.map_or_else(|| ClusterCommand::create_object(&key, &new), |old| old.replace(&new));
+            let command =
+                old.as_ref().map_or_else(|| ClusterCommand::create_object(&key, &new), |old| old.replace(&new));
             if mode == PutMode::Restore {
                 return Ok(Some(command));
             }
             let compile = move || Rule::all_of(&new).map(|_| new);
             let new = self.within_memory(&group.tenant, Some(key.clone()), compile).await?;
-            self.retire(&table, (&group, Some(&new)), &removed).await?;
+            if let Some(before) = before {
+                self.retire(&table, (before, Some(&new)), &removal).await?;
+            }
             Ok(Some(cluster.within_quota([group.tenant.clone()], command)))
         };
         update_catalogue(&self.context, self.current_rules().await?.0, decide).await?;
@@ -186,36 +189,50 @@ impl AlertsHandle {
     async fn prepare(
         &self,
         group: &OwnedGroup,
-        old: Option<&Versioned<StoredGroup>>,
+        old: Option<&StoredGroup>,
         is_match: &[bool],
-        known: (&Catalogue, &RuleTable),
-    ) -> Result<(StoredGroup, Vec<Predecessor>), GroupError> {
-        let (old, now) = (old.map(|old| &old.value), self.now());
-        let build = |ends: Vec<u64>| {
-            StoredGroup::new(group.clone(), old, now, is_match.iter().map(|is| is.then(|| ends.clone())).collect())
-        };
-        let mut new = build(Vec::new());
-        // Only a new match rule needs the shards, so other changes also work while one is unavailable.
-        if new.origins.iter().any(|origin| origin.offsets.as_ref().is_some_and(Vec::is_empty)) {
-            let ends = self.queries.shard_ends().await.and_then(|ends| ends.into_iter().collect());
-            new =
-                build(ends.map_err(|error| {
-                    GroupError::Unavailable(format!("a new match rule needs every shard: {error}"))
-                })?);
+        (cluster, table): (&ClusterState, &RuleTable),
+    ) -> Result<(StoredGroup, Removal), GroupError> {
+        let now = self.now();
+        let mut new = StoredGroup::new(group.clone(), old, now, is_match.iter().map(|is| is.then(Vec::new)).collect());
+        // An older evaluator would drop the matches that the old rule has collected.
+        if let Some(old) = old.filter(|_| cluster.version() >= ClusterVersion::RECOVERY) {
+            new.renew_edited(old, now);
         }
-        let (predecessors, old) = (self.predecessors(known, group, Some(&new)).await?, old.cloned());
+        let is_adding = new.origins.iter().any(|origin| origin.offsets.as_ref().is_some_and(Vec::is_empty));
+        let ends = self.ends_for_change(is_adding, old, Some(&new)).await?;
+        let added = new.origins.iter_mut().filter_map(|origin| origin.offsets.as_mut().filter(|it| it.is_empty()));
+        added.for_each(|offsets| offsets.clone_from(&ends));
+        let predecessors = self.predecessors((cluster.catalogue(), table), group, Some(&new), &ends).await?;
+        let old = old.cloned();
         let take_over = move || {
             new.take_over(old.as_ref(), &predecessors);
             (new, predecessors.removed)
         };
-        let (new, removed) = self.compute(&group.tenant, take_over).await?;
+        let (new, rules) = self.compute(&group.tenant, take_over).await?;
         // A backup holds the group as YAML, which a restore must be able to read.
         if !stored::fits(&new) || group.spec.to_yaml().len() > limits::RULE_GROUP_BYTES_MAX {
             return Err(GroupError::Invalid(
                 "the group is too large to store; split it into several groups".to_owned(),
             ));
         }
-        Ok((new, removed))
+        Ok((new, Removal { rules, ends }))
+    }
+
+    /// Returns the offsets at which the match rules of a change begin and end. Only a new one needs every shard, so other changes also work
+    /// while one is unavailable.
+    async fn ends_for_change(
+        &self,
+        is_adding: bool,
+        old: Option<&StoredGroup>,
+        new: Option<&StoredGroup>,
+    ) -> Result<Vec<u64>, GroupError> {
+        if !is_adding && old.is_none_or(|old| old.ended_by(new).next().is_none()) {
+            return Ok(Vec::new());
+        }
+        let known = |end: Result<u64, _>| if is_adding { end } else { Ok(end.unwrap_or(u64::MAX)) };
+        let ends = self.queries.shard_ends().await.and_then(|ends| ends.into_iter().map(known).collect());
+        ends.map_err(|error| GroupError::Unavailable(format!("a new match rule or query needs every shard: {error}")))
     }
 
     fn check_receivers(
@@ -261,8 +278,9 @@ impl AlertsHandle {
                 return Err(GroupError::OtherAuthor);
             }
             let table = self.table(cluster.catalogue()).await?;
-            let predecessors = self.predecessors((cluster.catalogue(), &table), group, None).await?;
-            self.retire(&table, (group, None), &predecessors.removed).await?;
+            let ends = self.ends_for_change(false, Some(&stored.value), None).await?;
+            let rules = self.predecessors((cluster.catalogue(), &table), group, None, &ends).await?.removed;
+            self.retire(&table, (&stored.value, None), &Removal { rules, ends }).await?;
             Ok(Some(stored.remove()))
         };
         let cluster = self.context.state.cluster().current();

@@ -3,17 +3,28 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use millpond_core::cluster::{Catalogue, ClusterState, UndecodableObject};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_core::cluster::{Catalogue, ClusterCommand, ClusterState, UndecodableObject};
 use millpond_core::id::{ClusterVersion, RaftIndex};
 use millpond_core::rules::lineage::{Handover, Likeness, Predecessor, Predecessors, RemovedRules};
 use millpond_core::rules::rule::{Rule, RuleIdentity};
-use millpond_core::rules::state::RuleState;
+use millpond_core::rules::state::{Ending, RuleState};
 use millpond_core::rules::stored::{Checkpoint, OwnedGroup, StoredGroup, tenant_prefix};
 
 use super::table::RuleTable;
 use super::term::{Term, state_in};
 use super::{AlertsHandle, RuleFailure};
 use crate::metadata::catalogue::{CatalogueError, change_catalogue, update_catalogue};
+
+/// The number of match rules whose end is stored concurrently.
+const ENDINGS_AT_ONCE: usize = 8;
+
+/// The rules that a change removes from a group.
+pub(super) struct Removal {
+    pub(super) rules: Vec<Predecessor>,
+    /// See [`Ending::offsets`].
+    pub(super) ends: Vec<u64>,
+}
 
 fn removed_rules(catalogue: &Catalogue, tenant: &str) -> Result<Vec<RemovedRules>, UndecodableObject> {
     let prefix = tenant_prefix(tenant);
@@ -28,6 +39,7 @@ impl AlertsHandle {
         (catalogue, table): (&Catalogue, &RuleTable),
         group: &OwnedGroup,
         new: Option<&StoredGroup>,
+        ends: &[u64],
     ) -> Result<Predecessors, CatalogueError> {
         let (tenant, now) = (&group.tenant, self.now());
         let rules = new.into_iter().flat_map(|new| new.group.spec.rules.iter().zip(&new.origins));
@@ -55,7 +67,7 @@ impl AlertsHandle {
             let known = statuses.get(id).and_then(|it| it.progress.map(|(at, _)| at).or(it.last.map(|(at, _)| at)));
             let through = known.unwrap_or(resumed);
             let state = catalogue.get::<RuleState>(id)?.map(|stored| stored.value);
-            Ok::<_, CatalogueError>(Predecessor::of(rule, state.as_ref(), through, now))
+            Ok::<_, CatalogueError>(Predecessor::of(rule, state.as_ref(), through, ends, now))
         };
         let earlier = if queries.is_empty() { Vec::new() } else { removed_rules(catalogue, tenant)? };
         let mut earlier = Vec::from_iter(earlier.into_iter().flat_map(|rules| rules.needed(now)));
@@ -70,50 +82,64 @@ impl AlertsHandle {
         })
     }
 
-    /// Notes removed rules, and gives the matches that they have collected to their heirs, unless they have a successor in `new`.
+    /// Notes the rules that a change removes from `old`, and prepares the end of the match rules among them.
     ///
     /// This comes before the change of the group, so that a crash loses nothing.
     pub(super) async fn retire(
         &self,
         table: &RuleTable,
-        (group, new): (&OwnedGroup, Option<&StoredGroup>),
-        removed: &[Predecessor],
+        (old, new): (&StoredGroup, Option<&StoredGroup>),
+        Removal { rules, ends }: &Removal,
     ) -> Result<(), CatalogueError> {
-        let stays = |RuleIdentity { id, namespace, group: name, .. }: &RuleIdentity| {
-            (namespace, name) != (&group.namespace, &group.spec.name) || new.is_some_and(|new| new.has_rule(id))
-        };
-        let orphans = Vec::from_iter(removed.iter().filter(|rule| new.is_none_or(|new| !rule.has_successor_in(new))));
-        let is_heir = |it: &&Arc<Rule>| stays(&it.identity) && orphans.iter().any(|rule| rule.has_heir(it));
-        for heir in Vec::from_iter(table.rules_of(&group.tenant).filter(is_heir)) {
+        let prepare_end = async |group: StoredGroup| {
+            let Some(rule) = table.rules.get(&group.origins[0].id) else { return Ok(()) };
+            let ending = Ending { group, offsets: ends.clone(), at: self.now() };
             let decide = async |cluster: Arc<ClusterState>| {
-                let mut stored = state_in(cluster.catalogue(), &heir.identity)?;
-                for rule in orphans.iter().filter(|rule| rule.has_heir(heir)) {
-                    rule.hand_over(heir, &mut stored.value);
-                }
-                Ok::<_, CatalogueError>(Some(stored.replace(&stored.value)))
+                let (identity, ending) = (rule.identity.clone(), ending.clone());
+                let edit = move || {
+                    let mut stored = state_in(cluster.catalogue(), &identity)?;
+                    stored.value.prepare_end(ending);
+                    Ok(Some(stored.replace(&stored.value)))
+                };
+                let edited = self.compute(&old.group.tenant, edit).await;
+                edited.map_err(|failure| CatalogueError::Refused(failure.to_string()))?
             };
-            update_catalogue(&self.context, self.context.state.cluster().current(), decide).await?;
-        }
-        self.note_removed(group, removed).await
-    }
-
-    async fn note_removed(&self, group: &OwnedGroup, removed: &[Predecessor]) -> Result<(), CatalogueError> {
-        if removed.is_empty() {
+            self.note(&old.group, decide).await
+        };
+        let mut endings = stream::iter(old.ended_by(new)).map(prepare_end).buffer_unordered(ENDINGS_AT_ONCE).boxed();
+        while endings.try_next().await?.is_some() {}
+        if rules.is_empty() {
             return Ok(());
         }
         let decide = async |cluster: Arc<ClusterState>| {
-            let (catalogue, name) = (cluster.catalogue(), group.key());
+            let (catalogue, name) = (cluster.catalogue(), old.group.key());
             let earlier = catalogue.get::<RemovedRules>(&name)?.map(|stored| stored.value).unwrap_or_default();
-            Ok(Some(catalogue.put(&name, &earlier.with(removed, self.now()))))
+            Ok(Some(catalogue.put(&name, &earlier.with(rules, self.now()))))
         };
+        self.note(&old.group, decide).await
+    }
+
+    async fn note<F: Future<Output = Result<Option<ClusterCommand>, CatalogueError>>>(
+        &self,
+        group: &OwnedGroup,
+        decide: impl FnMut(Arc<ClusterState>) -> F,
+    ) -> Result<(), CatalogueError> {
         match update_catalogue(&self.context, self.context.state.cluster().current(), decide).await {
             // Rules can always be removed.
             Err(CatalogueError::Refused(why)) => {
-                tracing::warn!(name: "removed_rules_forgotten", tenant = group.tenant, why, "rules that are added again will begin anew");
+                tracing::warn!(name: "removed_rules_forgotten", tenant = group.tenant, why, "removed rules may skip their last matches, and begin anew if they are added again");
                 Ok(())
             }
             outcome => outcome.map(drop),
         }
+    }
+
+    /// Compiles a match rule that has been removed.
+    pub(super) async fn ended_rule(&self, Ending { group, .. }: &Ending) -> Result<Rule, RuleFailure> {
+        let own = group.clone();
+        let rules = self.within_memory(&group.group.tenant, None, move || Rule::all_of(&own)).await;
+        let rule = rules.map_err(|error| RuleFailure::Permanent(error.to_string()))?.pop();
+        rule.ok_or_else(|| RuleFailure::Permanent("the state lacks its rule".to_owned()))
     }
 
     /// Returns when another match rule with this one's name may last have notified, because Alertmanager cannot tell them apart. One that

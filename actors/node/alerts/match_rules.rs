@@ -8,9 +8,9 @@ use millpond_core::query::QueryError;
 use millpond_core::query::merge::ResultRecord;
 use millpond_core::query::plan::OffsetQuery;
 use millpond_core::rules::imports::ImportNotices;
-use millpond_core::rules::matches::MatchBatch;
-use millpond_core::rules::rule::{Rule, RuleQuery};
-use millpond_core::rules::state::{Evaluated, RuleState};
+use millpond_core::rules::matches::{MatchBatch, advance};
+use millpond_core::rules::rule::{Rule, RuleIdentity, RuleQuery};
+use millpond_core::rules::state::{Destination, Evaluated, RuleState};
 use millpond_core::time::nanos;
 use millpond_core::{limits, mutant};
 use tokio::sync::watch;
@@ -21,6 +21,8 @@ use super::{AlertsHandle, RetryPause, RuleFailure, scope_of};
 
 /// How long a rule with a backlog reads before it notifies of what it has.
 const BACKLOG_WAIT: Duration = Duration::from_millis(500);
+/// The same for a rule that must notify at once, and so without the pause of its `interval` between two notifications.
+const LAST_MATCHES_WAIT: Duration = Duration::from_secs(10);
 
 /// The end of each shard. Empty until the first poll.
 pub(super) type ShardEnds = Arc<Vec<Result<u64, QueryError>>>;
@@ -50,11 +52,14 @@ async fn follow(
     ends: &mut watch::Receiver<ShardEnds>,
     pause: &mut RetryPause,
 ) -> Result<(), RuleFailure> {
+    if notify_before_silence(term, rule).await? {
+        return Ok(());
+    }
     // This task lasts as long as its rule, so it does not keep the waiting notifications decoded.
     let load = || term.state(&rule.identity).map(|state| RuleState { outbox: Vec::new(), ..state });
     let version = || term.catalogue().version_of::<RuleState>(&rule.identity.id);
     let (mut checked, mut state) = (version(), load()?);
-    let mut stored = state.offsets.clone().or_else(|| rule.origin.offsets.clone()).unwrap_or_default();
+    let mut stored = state.position(&rule.origin);
     let (mut batch, mut stored_at, mut lost) = (MatchBatch::new(stored.clone()), Instant::now(), None);
     let (mut deletes, mut has_turn) = (term.alerts.deletes_of(&rule.identity.tenant)?, false);
     loop {
@@ -66,9 +71,7 @@ async fn follow(
         let (began, targets) = (Instant::now(), ends.borrow_and_update().clone());
         let mut failure = read(term, rule, &targets, &mut batch, state.resumes_at(&rule.origin)).await;
         let now = term.alerts.now();
-        let mut shards = (0..).map(ShardId).zip(targets.iter());
-        let is_behind = shards.any(|(shard, end)| end.as_ref().is_ok_and(|end| batch.offset(shard) < *end));
-        let is_due = batch.due_at(rule, state.notified_at, now, is_behind).is_some();
+        let (is_behind, is_due) = (!unread(&batch, &targets).is_empty(), batch.is_due(rule, state.notified_at, now));
         let is_checkpoint = batch.offsets != stored
             && (batch.is_empty() && stored_at.elapsed() >= limits::MATCH_CHECKPOINT_EVERY
                 || mutant!(MatchOffsetsStoredEarly));
@@ -99,41 +102,124 @@ async fn follow(
         if term.set_health(rule, began, failure.as_ref()).await == Some(state.generation) {
             state = RuleState { generation: state.generation + 1, ..load()? };
         }
-        let (now, failing) = (term.alerts.now(), state.alerts.iter().filter(|alert| alert.is_failure()).cloned());
-        let evaluated = if is_due {
-            let at = batch.due_at(rule, state.notified_at, now, is_behind).unwrap_or(now);
-            let transitions = batch.transitions(rule, is_after_quiet, at, &term.alerts.external());
-            let alerts = transitions.iter().map(|transition| transition.alert.clone()).chain(failing).collect();
-            Evaluated { at: now, alerts, offsets: Some(batch.offsets.clone()), transitions }
-        } else if is_checkpoint {
-            let is_shown = now - state.notified_at < rule.schedule.interval.max(nanos(limits::ALERT_HOLD));
-            let alerts = if is_shown { state.alerts.clone() } else { failing.collect() };
-            Evaluated { at: now, alerts, offsets: Some(batch.offsets.clone()), transitions: Vec::new() }
-        } else {
+        if !is_due && !is_checkpoint {
             continue;
-        };
-        let (records, generation) =
-            (evaluated.transitions.iter().map(|transition| transition.alert.value as u64).sum(), state.generation);
-        term.record(&rule.identity, generation, evaluated).await?;
-        term.metrics().matched.inc_by(records);
+        }
+        let (generation, empty) = (state.generation, MatchBatch::new(batch.offsets.clone()));
+        let due = if is_due { std::mem::replace(&mut batch, empty) } else { empty };
+        store(term, rule, &state, &due, is_after_quiet, term.alerts.now()).await?;
         pause.reset();
         // The batch is only valid on top of this evaluation, even if another evaluator has stored a later one.
         state = load()?;
         state.generation = generation + 1;
         (stored, stored_at, has_turn) = (batch.offsets.clone(), Instant::now(), false);
-        if records > 0 {
-            batch = MatchBatch::new(stored.clone());
-        }
     }
+}
+
+/// Stores the batch's offsets on top of `state`, with a notification of its matches that is dated `at`.
+async fn store(
+    term: &Term,
+    rule: &Rule,
+    state: &RuleState,
+    batch: &MatchBatch,
+    is_after_quiet: bool,
+    at: i64,
+) -> Result<(), RuleFailure> {
+    let (now, transitions) = (term.alerts.now(), batch.transitions(rule, is_after_quiet, at, &term.alerts.external()));
+    let is_shown = batch.is_empty() && now - state.notified_at < rule.schedule.interval.max(nanos(limits::ALERT_HOLD));
+    let kept = state.alerts.iter().filter(|alert| is_shown || alert.is_failure());
+    let alerts = transitions.iter().map(|transition| &transition.alert).chain(kept).cloned().collect();
+    let records = transitions.iter().map(|transition| transition.alert.value as u64).sum();
+    let evaluated = Evaluated { at: now, alerts, offsets: Some(batch.offsets.clone()), transitions };
+    term.record(&rule.identity, state.generation, evaluated).await?;
+    term.metrics().matched.inc_by(records);
+    Ok(())
+}
+
+/// Notifies of a removed rule's last matches. Returns true if that has changed its state.
+pub(super) async fn finish(term: &Term, identity: &RuleIdentity) -> bool {
+    let mut pause = RetryPause::default();
+    let Some(ending) = term.state(identity).ok().and_then(RuleState::into_unreached_ending) else { return false };
+    loop {
+        let slot = term.ending_slots.acquire(&identity.tenant).await;
+        let notify = async {
+            let rule = term.alerts.ended_rule(&ending).await?;
+            Ok::<_, RuleFailure>(
+                notify_before_silence(term, &rule).await?
+                    || notify_before(term, &rule, &ending.offsets, term.alerts.now()).await?,
+            )
+        };
+        let outcome = notify.await;
+        let is_recent = term.alerts.now().abs_diff(ending.at) < nanos(limits::RULE_CATCH_UP_MAX).cast_unsigned();
+        match outcome {
+            Ok(is_changed) => return is_changed,
+            Err(failure) if failure.is_transient() && is_recent => drop(slot),
+            Err(_) => {
+                term.dropped(identity, &Destination::History, 1, "a removed rule cannot read its last matches");
+                return false;
+            }
+        }
+        sleep(pause.next()).await;
+    }
+}
+
+/// Keeps a silence from swallowing the matches that arrived before it. Returns true if that has changed the rule's state.
+async fn notify_before_silence(term: &Term, rule: &Rule) -> Result<bool, RuleFailure> {
+    let Some(silence) = rule.identity.silence.filter(|it| it.covers(term.alerts.now())) else { return Ok(false) };
+    notify_before(term, rule, &rule.origin.silence_offsets, silence.from - 1).await
+}
+
+/// Notifies at once of the matches before `offsets`, or of a part of them. Returns false if the rule has reached those.
+async fn notify_before(term: &Term, rule: &Rule, offsets: &[u64], at: i64) -> Result<bool, RuleFailure> {
+    let (tenant, state) = (&rule.identity.tenant, RuleState { outbox: Vec::new(), ..term.state(&rule.identity)? });
+    let (stored, deletes) = (state.position(&rule.origin), term.alerts.deletes_of(tenant)?);
+    let (mut batch, began) = (MatchBatch::new(stored.clone()), Instant::now());
+    let mut ends = Vec::from_iter(offsets.iter().copied().map(Ok));
+    if unread(&batch, &ends).is_empty() {
+        return Ok(false);
+    }
+    if offsets.contains(&u64::MAX) {
+        let present = ends.iter_mut().zip(term.alerts.queries.shard_ends().await?);
+        present.filter(|(end, _)| matches!(end, Ok(u64::MAX))).for_each(|(end, present)| *end = present);
+    }
+    let failure = loop {
+        let failure = read(term, rule, &ends, &mut batch, state.resumes_at(&rule.origin)).await;
+        if failure.is_none() && unread(&batch, &ends).is_empty() {
+            advance(&mut batch.offsets, offsets);
+        } else if failure.is_none() && began.elapsed() < LAST_MATCHES_WAIT {
+            continue;
+        }
+        break failure;
+    };
+    if let Some(failure) = failure.filter(|_| batch.offsets == stored) {
+        return Err(failure);
+    }
+    term.pace(&rule.identity, batch.label_bytes()).await;
+    if term.alerts.deletes_of(tenant)? != deletes {
+        return Err(RuleFailure::Transient("a delete request has been made since the records were read".to_owned()));
+    }
+    // A successor may notify at the same time, so Alertmanager needs the batch label.
+    store(term, rule, &state, &batch, false, at).await.map(|()| true)
+}
+
+/// Returns the shards that have records beyond the batch, with their ends.
+fn unread(batch: &MatchBatch, ends: &[Result<u64, QueryError>]) -> Vec<(ShardId, u64)> {
+    let known = (0..).map(ShardId).zip(ends).filter_map(|(shard, end)| Some((shard, *end.as_ref().ok()?)));
+    known.filter(|(shard, end)| batch.offset(*shard) < *end).collect()
 }
 
 /// Reads the shards up to their ends, or for `BACKLOG_WAIT`. A shard that fails does not hold up the others. The batch may have
 /// records that arrived from `since` on, and so those of an import whose notice has expired meanwhile.
-async fn read(term: &Term, rule: &Rule, ends: &ShardEnds, batch: &mut MatchBatch, since: i64) -> Option<RuleFailure> {
+async fn read(
+    term: &Term,
+    rule: &Rule,
+    ends: &[Result<u64, QueryError>],
+    batch: &mut MatchBatch,
+    since: i64,
+) -> Option<RuleFailure> {
     let RuleQuery::Match { logs, by } = &rule.query else { unreachable!("metric rules have their own tasks") };
     let mut failure = ends.iter().find_map(|end| end.clone().err());
-    let known = (0..).map(ShardId).zip(ends.iter()).filter_map(|(shard, end)| Some((shard, *end.as_ref().ok()?)));
-    let mut behind: Vec<_> = known.filter(|(shard, end)| batch.offset(*shard) < *end).collect();
+    let mut behind = unread(batch, ends);
     if !behind.is_empty() {
         let _slots = term.match_slots.acquire(&rule.identity.tenant).await;
         let (scope, began) = (scope_of(rule), Instant::now());
@@ -142,12 +228,10 @@ async fn read(term: &Term, rule: &Rule, ends: &ShardEnds, batch: &mut MatchBatch
             Ok(stored) => stored.map(|stored| stored.value).unwrap_or_default(),
             Err(error) => return Some(error.into()),
         };
-        let mut narrowed = scope.clone();
-        narrowed.restrictions.extend(imports.hidden(since.min(term.alerts.now())));
         while !behind.is_empty() && began.elapsed() < BACKLOG_WAIT {
             for (shard, end) in std::mem::take(&mut behind) {
                 let from = term.empty_ranges.skip(&term.alerts, &scope, shard, batch.offset(shard)..end).await;
-                batch.add(by, shard, &[], from);
+                batch.add(by, shard, &[], from.min(end));
                 if from >= end {
                     continue;
                 }
@@ -157,7 +241,13 @@ async fn read(term: &Term, rule: &Rule, ends: &ShardEnds, batch: &mut MatchBatch
                     limit: limits::MATCH_RECORDS_PER_READ,
                     since: None,
                 };
-                let add = |records: Vec<ResultRecord>, next| batch.add(by, shard, &records, next);
+                let (hidden, next_import) = imports.hidden(since.min(term.alerts.now()), shard, from);
+                let (mut narrowed, limit) = (scope.clone(), end.min(next_import));
+                narrowed.restrictions.extend(hidden);
+                let add = |mut records: Vec<ResultRecord>, next: u64| {
+                    records.retain(|record| record.offset < limit);
+                    batch.add(by, shard, &records, next.min(limit));
+                };
                 match term.alerts.queries.matching_records(shard, query, &narrowed, add).await {
                     Ok(()) => behind.extend((from + 1..end).contains(&batch.offset(shard)).then_some((shard, end))),
                     Err(error) => {

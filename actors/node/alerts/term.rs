@@ -66,6 +66,8 @@ pub(super) struct Term {
     pub(super) empty_ranges: EmptyRanges,
     pub(super) evaluation_slots: TenantSlots,
     pub(super) history_slots: TenantSlots,
+    /// A removed match rule is compiled only while it has one of these.
+    pub(super) ending_slots: TenantSlots,
     pub(super) gates: Mutex<BTreeMap<String, Arc<ReceiverGate>>>,
     /// One slot per rule, which keeps its evaluation and its deliveries from invalidating each other's changes.
     locks: TenantSlots,
@@ -84,6 +86,7 @@ impl Term {
             empty_ranges: EmptyRanges::default(),
             evaluation_slots: TenantSlots::new(limits::RULE_STATES_DECODED_MAX),
             history_slots: TenantSlots::new(limits::RULE_STATES_DECODED_MAX),
+            ending_slots: TenantSlots::new(limits::RULE_QUERIES_PER_TENANT_MAX),
             gates,
             locks: TenantSlots::new(1),
             matches: Budget::default(),

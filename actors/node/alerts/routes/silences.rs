@@ -52,9 +52,16 @@ pub(super) async fn silence(alerts: AlertsHandle, request: Request) -> Result<Re
     let warnings =
         unsilenced_receivers(&alerts, &find(&before)?.value, &rule).into_iter().filter(|_| seconds > 0).collect();
     let decide = async |cluster: Arc<ClusterState>| {
-        let (old, now) = (find(&cluster)?, alerts.now());
+        let old = find(&cluster)?;
+        let mut rules = old.value.group.spec.rules.iter().zip(&old.value.origins);
+        let is_match_rule = rules.any(|(it, origin)| it.name == rule && origin.offsets.is_some());
+        let ends = if is_match_rule { known_ends(&alerts).await } else { Vec::new() };
+        let now = alerts.now();
         let mut new = old.value.clone();
         for (_, origin) in new.group.spec.rules.iter().zip(&mut new.origins).filter(|(it, _)| it.name == rule) {
+            if seconds > 0 && origin.silence.is_none_or(|it| !it.covers(now)) {
+                origin.silence_offsets.clone_from(&ends);
+            }
             if seconds > 0 || origin.silence.is_some_and(|it| it.until > now) {
                 origin.silence = Some(Silence::replacing(origin.silence, now, now + nanos(length)));
             }
@@ -65,6 +72,11 @@ pub(super) async fn silence(alerts: AlertsHandle, request: Request) -> Result<Re
     let detail =
         format!("silence the rule {namespace}/{group}/{rule} of tenant {tenant} for {}", duration_text(length));
     Ok(audited(&Success::new((), warnings), detail))
+}
+
+/// Returns the end of each shard. A silence or an import goes on during an outage, and then covers all records of the shard.
+async fn known_ends(alerts: &AlertsHandle) -> Vec<u64> {
+    alerts.queries.shard_ends().await.unwrap_or_default().into_iter().map(Result::unwrap_or_default).collect()
 }
 
 /// Returns a warning for each Alertmanager among a rule's receivers.
@@ -85,10 +97,11 @@ pub(super) async fn announce_import(alerts: AlertsHandle, request: Request) -> R
     let selector = [parse_select(&selector)?, principal.grant.matchers.clone()].concat();
     let records = ImportedRecords { selector, before };
     let cluster = upgraded_cluster(&alerts.context, ClusterVersion::RECOVERY, "notices of imports").await?;
+    let ends = known_ends(&alerts).await;
     let decide = async |cluster: Arc<ClusterState>| {
         let stored = cluster.catalogue().get::<ImportNotices>(&tenant).map_err(unavailable)?;
         let mut notices = stored.map(|stored| stored.value).unwrap_or_default();
-        if !notices.announce(records.clone(), alerts.now()) {
+        if !notices.announce(records.clone(), ends.clone(), alerts.now()) {
             let wait = duration_text(limits::IMPORT_NOTICE_TTL);
             return Err(RequestError::bad_request(format!(
                 "the tenant has begun too many imports within {wait}; wait"
