@@ -31,10 +31,19 @@ pub(crate) struct PipelineRecord {
     pub(crate) message: Option<MessageName>,
     pub(crate) sent_as: MessageValues,
     /// Values in the line that the next redaction would replace if they were fields.
-    pub(crate) unstored_secrets: Vec<SharedText>,
+    pub(crate) unstored_secrets: Vec<UnstoredSecret>,
+    /// Set once a parser has extracted more than a record can hold.
+    pub(crate) lacks_fields: bool,
     pub(crate) is_redacted: bool,
     /// Set by a stage after which two fields may have the same name.
     pub(crate) has_new_names: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct UnstoredSecret {
+    pub(crate) value: SharedText,
+    /// Set if a parser has given it its name, which the line therefore lacks.
+    pub(crate) is_captured: bool,
 }
 
 /// How the line and each field of a raw Kafka message were sent. `None` for another record, and empty if all were text.
@@ -160,6 +169,7 @@ impl PipelineRecord {
             derived: Vec::new(),
             sent_as: MessageValues::default(),
             unstored_secrets: Vec::new(),
+            lacks_fields: false,
             parsed: ParseState::default(),
             message: key.map(|key| MessageName::new(key, false)),
             is_redacted: false,

@@ -29,6 +29,17 @@ pub enum MemberRole {
     Other,
 }
 
+impl MemberRole {
+    /// Returns the rank of a member that can become the line. One with a top-ranked name can whatever its type; others must be strings.
+    #[inline]
+    pub fn text_rank(self, is_string: bool) -> Option<u8> {
+        match self {
+            Self::Text(rank) if rank == 0 || is_string => Some(rank),
+            Self::Text(_) | Self::Time(_) | Self::Other => None,
+        }
+    }
+}
+
 /// JSON member names with this priority rank or higher, such as `date` or `created`, often mean something other than the record's
 /// timestamp.
 pub(crate) const VAGUE_TIME: u8 = 2;
@@ -84,14 +95,13 @@ impl DocumentLayout {
                         layout.time = ParsedTime::Invalid;
                     }
                 }
-                // A JSON member with a top-ranked message name becomes the log line whatever its type; other candidates must be strings. An
-                // empty one is used only if there is no other.
-                MemberRole::Text(rank)
-                    if (rank == 0 || value.is_string) && (value.text.is_empty(), rank) < text_rank =>
-                {
-                    (layout.text_at, text_rank) = (Some(at), (value.text.is_empty(), rank));
+                // An empty message is used only if there is no other.
+                role => {
+                    let rank = role.text_rank(value.is_string).map(|rank| (value.text.is_empty(), rank));
+                    if let Some(rank) = rank.filter(|rank| *rank < text_rank) {
+                        (layout.text_at, text_rank) = (Some(at), rank);
+                    }
                 }
-                MemberRole::Time(_) | MemberRole::Text(_) | MemberRole::Other => {}
             }
         }
         // Keep an ambiguous date as a field, in case its day/month order is never determined.

@@ -66,13 +66,20 @@ impl Stage for LogQlStage {
                 None if *loses_line => Some("a template lacks the values of the line"),
                 None => (!is_complete).then_some("the extracted fields do not all fit in a record"),
             };
-            (line, metadata, labels(&record.labels, &output.fields), failure, (*state, take(copied), take(removed)))
+            (
+                line,
+                metadata,
+                labels(&record.labels, &output.fields),
+                failure,
+                (*state, take(copied), take(removed), is_complete),
+            )
         };
         let Some((line, metadata, labels, failure, notes)) = self.0.run(record, record.parsed, context.keeps_all, read)
         else {
             return Verdict::Drop;
         };
-        let (state, mut copied, removed) = notes;
+        let (state, mut copied, removed, is_complete) = notes;
+        record.lacks_fields |= !is_complete;
         record.parsed = state;
         record.copied.append(&mut copied);
         // Such names may be equal on Loki's routes.

@@ -23,7 +23,7 @@ pub(crate) use self::split::StreamQueries;
 use self::steps::StepKind;
 use self::unsplit::Members;
 use crate::Pace;
-use crate::record::{JsonOutcome, LineKind, ParseState, PipelineRecord, is_named};
+use crate::record::{JsonOutcome, LineKind, ParseState, PipelineRecord, UnstoredSecret, is_named};
 
 const REDACT: &str = "redact";
 const DROP: &str = "drop";
@@ -261,7 +261,7 @@ impl ConditionalStage {
             return Verdict::Keep;
         }
         let members = self.stage.has_paths().then(|| Members::of_unsplit(record)).flatten();
-        self.apply_knowing(record, members.map(|it| it.spelled()).iter().flatten(), context)
+        self.apply_knowing(record, members.map(|it| it.spelled()).iter().flatten(), |_| false, context)
     }
 
     /// Like [`Self::matches`], for the copy of a raw Kafka message that has passed the earlier stages. The message keeps its line, so a
@@ -275,7 +275,7 @@ impl ConditionalStage {
         self.matches(copy, context)
             || copy.record.line != message.record.line && {
                 let mut stored = PipelineRecord::new(&copy.labels, &copy.record);
-                stored.record.line = message.record.line.clone();
+                (stored.record.line, stored.lacks_fields) = (message.record.line.clone(), copy.lacks_fields);
                 self.matches(&mut stored, context)
             }
     }
@@ -287,12 +287,18 @@ impl ConditionalStage {
         (copy, earlier): (Option<&PipelineRecord>, &[Self]),
         context: &mut StageContext<'_>,
     ) {
-        let is_parsed =
-            || earlier.iter().filter_map(|it| it.stage.query()).flat_map(|it| &it.steps).any(|it| it.is_json);
+        let steps = || earlier.iter().filter_map(|it| it.stage.query()).flat_map(|it| &it.steps);
+        let (is_parsed, is_captured) =
+            (|| steps().any(|it| it.is_json), |name: &str| steps().any(|it| it.gives_name(name)));
         let members = (self.stage.has_paths() && is_parsed()).then(|| Members::of(&message.record.line)).flatten();
         let versions = copy.into_iter().flat_map(|copy| copy.earlier.iter().chain([&copy.record]));
         let parsed = versions.flat_map(|version| &version.metadata);
-        self.apply_knowing(message, members.map(|it| it.spelled()).iter().flatten().chain(parsed), context);
+        self.apply_knowing(
+            message,
+            members.map(|it| it.spelled()).iter().flatten().chain(parsed),
+            is_captured,
+            context,
+        );
     }
 
     /// Runs the stage. A redaction also replaces in the line the values of the secret ones among `fields`, which the record does not have.
@@ -300,10 +306,13 @@ impl ConditionalStage {
         &self,
         record: &mut PipelineRecord,
         fields: impl Iterator<Item = &'f (SharedText, SharedText)>,
+        is_captured: impl Fn(&str) -> bool,
         context: &mut StageContext<'_>,
     ) -> Verdict {
         let secrets = fields.filter(|(name, _)| self.stage.redacts(name.as_str()));
-        record.unstored_secrets = secrets.map(|(_, value)| value.clone()).collect();
+        let secrets = secrets
+            .map(|(name, value)| UnstoredSecret { value: value.clone(), is_captured: is_captured(name.as_str()) });
+        record.unstored_secrets = secrets.collect();
         self.stage.apply(record, context)
     }
 }

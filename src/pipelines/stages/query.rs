@@ -1,6 +1,5 @@
 //! Runs a LogQL log query on single records.
 
-use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use millpond_base::deletion::Dialect;
@@ -129,19 +128,14 @@ impl RecordQuery {
 
     /// If the record is a document that was not split, returns it with the members that the filters read before any parser.
     pub(super) fn with_members(&self, record: &PipelineRecord) -> Option<PipelineRecord> {
-        let mut missing = self.unparsed_names(record, record.parsed).peekable();
-        let members = missing.peek().and_then(|_| Members::of_unsplit(record))?;
+        let unparsed = self.steps.iter().take_while(|step| record.is_unsplit() && !step.is_parser()).count();
+        let missing =
+            BTreeSet::from_iter(filtered_names(&self.steps[..unparsed]).filter(|name| record.value(name).is_none()));
+        let members = missing.first().and_then(|_| Members::of_unsplit(record))?;
         let mut split = PipelineRecord::new(&record.labels, &record.record);
         split.message.clone_from(&record.message);
-        split.record.metadata.extend(BTreeSet::from_iter(missing).into_iter().filter_map(|name| members.field(name)));
+        split.record.metadata.extend(missing.into_iter().filter_map(|name| members.field(name)));
         Some(split)
-    }
-
-    /// Returns the names that filters read before any parser has run, and that a document which was not split lacks as fields.
-    fn unparsed_names<'q>(&'q self, record: &'q PipelineRecord, state: ParseState) -> impl Iterator<Item = &'q String> {
-        let is_unparsed = record.is_unsplit() && state.has_matched.is_none();
-        let unparsed = self.steps.iter().take_while(|step| is_unparsed && !step.is_parser()).count();
-        filtered_names(&self.steps[..unparsed]).filter(|name| *name != ERROR && record.value(name).is_none())
     }
 
     pub(super) fn passes(&self, record: &PipelineRecord, state: ParseState) -> Passes {
@@ -169,9 +163,7 @@ impl RecordQuery {
             PipelineInput { timestamp: record.timestamp, line: record.line.as_str(), labels, metadata: &metadata };
         let mut run = QueryRun::new(sent, input, state);
         let failed = self.steps.iter().position(|step| !run.step(step));
-        let members = LazyCell::new(|| Members::of_unsplit(sent));
         let is_in_doubt = run.is_ambiguous
-            || self.unparsed_names(sent, state).any(|name| members.as_ref().is_some_and(|it| it.may_have(name)))
             || self.is_in_doubt(sent, state, &run, failed)
             || failed.is_some() && self.passes_as_access_log(sent, input, state);
         if failed.is_some() {

@@ -1,6 +1,7 @@
 //! Runs the stages of a query one at a time on a record, and keeps track of what they do to its line and its secrets.
 
 use std::borrow::Cow;
+use std::cell::LazyCell;
 
 use millpond_base::label::Spelling;
 use millpond_decode::normalize::TextPairs;
@@ -15,6 +16,7 @@ use super::query::compile;
 use super::split::{
     WRAPPER_KEY, document, has_members, is_added, is_certain, is_document, is_inside, may_name_message,
 };
+use super::unsplit::Members;
 use crate::record::{JsonOutcome, LineKind, MessageName, MessagePlace, ParseState, PipelineRecord};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,8 +45,8 @@ pub(super) struct Step {
     /// Whether the targets differ from the names.
     pub(super) renames: bool,
     pub(super) is_json: bool,
-    /// Whether it gives names to parts of a line that does not name them.
-    captures: bool,
+    /// The expression, if it gives names to parts of a line that does not name them.
+    captures: Option<String>,
 }
 
 impl Step {
@@ -87,7 +89,11 @@ impl Step {
             PipelineStage::Keep(_) => StepKind::Keep,
         };
         let is_json = matches!(stage, PipelineStage::Json(_));
-        let captures = matches!(stage, PipelineStage::Pattern(_) | PipelineStage::Regexp(_));
+        let captures = if let PipelineStage::Pattern(text) | PipelineStage::Regexp(text) = stage {
+            Some(text.clone())
+        } else {
+            None
+        };
         Ok(Self { kind, pipeline, renames: names != targets, names, targets, is_json, captures })
     }
 
@@ -99,6 +105,13 @@ impl Step {
     pub(super) fn may_remove(&self, label: &str) -> bool {
         matches!(self.kind, StepKind::Drop | StepKind::Keep)
             && self.names.iter().any(|name| name == label) == (self.kind == StepKind::Drop)
+    }
+
+    /// Returns true for a parser that gives this name to a value that has none in the line, or another.
+    pub(super) fn gives_name(&self, label: &str) -> bool {
+        let is_renamed = || self.names.iter().zip(&self.targets).any(|(key, target)| target == label && key != label);
+        self.captures.as_ref().is_some_and(|text| text.contains(&format!("<{label}>")))
+            || self.is_parser() && is_renamed()
     }
 
     /// Like [`Self::may_remove`], unless that depends on the label's value.
@@ -131,7 +144,7 @@ pub(super) struct QueryRun<'a> {
     pub(super) is_split: bool,
     /// Set if a template was skipped, because it lacked the values of the line.
     pub(super) loses_line: bool,
-    /// Set if a filter has different results for two readings of a split record.
+    /// Set if a filter has different results for two readings of a split record, or lacks a value that the line may have.
     pub(super) is_ambiguous: bool,
     /// The label and the value of the message, once `| json` has extracted it.
     message: Option<(&'a str, Cow<'a, str>)>,
@@ -187,6 +200,7 @@ impl<'a> QueryRun<'a> {
             let removed = parsed.filter(|(name, _)| step.may_remove(name));
             self.removed.extend(removed.map(|(name, value)| (name.into(), value.into())));
         }
+        self.is_ambiguous |= step.kind == StepKind::Filter && self.lacks_member(step);
         // A mask for the line must not leave its text in the label.
         let edited = self.message_label().filter(|label| step.kind == StepKind::LineEdit && self.is_line(label));
         let of_outer = self.filter_outer(step).or_else(|| self.filter_without_lists(step));
@@ -195,6 +209,19 @@ impl<'a> QueryRun<'a> {
         self.is_ambiguous |= of_outer == Some(!passes);
         edited.into_iter().for_each(|label| self.extract_message(label));
         passes
+    }
+
+    /// Returns true if a step reads a value that is no field only because the record has no room for it, or its document was not split.
+    fn lacks_member(&self, step: &Step) -> bool {
+        if !self.record.lacks_fields && !self.record.is_unsplit() {
+            return false;
+        }
+        let members = LazyCell::new(|| Members::of_unsplit(self.record));
+        let mut missing = step
+            .names
+            .iter()
+            .filter(|name| ![ERROR, ERROR_DETAILS].contains(&name.as_str()) && self.value(name).is_none());
+        missing.any(|name| members.as_ref().map_or(self.record.lacks_fields, |members| members.may_have(name)))
     }
 
     /// If a filter reads a member of the message that has the message's own name, returns its result for the whole message.
@@ -258,7 +285,7 @@ impl<'a> QueryRun<'a> {
     }
 
     fn parse(&mut self, step: &'a Step) {
-        self.has_captures |= step.captures;
+        self.has_captures |= step.captures.is_some();
         let has_matched = if step.kind == StepKind::LeadingJson && self.state.line != LineKind::Whole {
             self.parse_split(step)
         } else {

@@ -69,9 +69,10 @@ impl Members {
         Some(())
     }
 
-    /// Returns true if the document has, or may have had, the member that LogQL spells as `label`.
+    /// Returns true if the document has, or may have had, a value for the member that LogQL spells as `label`.
     pub(super) fn may_have(&self, label: &str) -> bool {
-        self.is_partial || self.places.iter().any(|(name, _)| field_name(name) == label)
+        let has_value = |place: &Range<usize>| !matches!(&self.document.as_str()[place.clone()], "null" | r#""""#);
+        self.is_partial || self.places.iter().any(|(name, place)| field_name(name) == label && has_value(place))
     }
 
     /// Returns each with a slice of the document as its value, so a string keeps its escapes.
@@ -95,9 +96,11 @@ impl Members {
     /// Returns the document with `null` for the members whose fields would be gone, had it not been too large to split. A document without
     /// a message is the line in any size, and so stays.
     pub(super) fn without(&self, is_removed: impl Fn(&str) -> bool) -> Option<String> {
-        let has_message = || self.places.iter().any(|(name, _)| matches!(role(name.as_bytes()), MemberRole::Text(_)));
-        (self.is_partial || has_message()).then_some(())?;
         let (text, mut output, mut at) = (self.document.as_str(), String::new(), 0);
+        let is_message = |(name, place): &(String, Range<usize>)| {
+            role(name.as_bytes()).text_rank(text[place.clone()].starts_with('"')).is_some()
+        };
+        self.places.iter().any(is_message).then_some(())?;
         for (name, place) in &self.places {
             if role(name.as_bytes()) == MemberRole::Other && is_removed(&field_name(name)) {
                 output.extend([&text[at..place.start], "null"]);

@@ -273,6 +273,11 @@ fn a_kafka_message_loses_the_secrets_that_the_whole_pipeline_would_not_store() {
         let stored = redact(stages, line).unwrap();
         assert!(stored.contains(end) && !stored.contains("user="), "{stored}");
     }
+    let document = r#"{"to":"a@b.com","pin":{"version":1,"type":"user"},"qty":1,"msg":"user bought 10"}"#;
+    for earlier in ["| json'}, {kind='redact', builtin=['email']}", "| json | label_format has_pin=`0`'}"] {
+        let stored = redact(&format!("{{kind='logql', query='{earlier}, {{kind='redact', fields=['pin']}}"), document);
+        assert!(stored.unwrap().contains(r#""pin":"[REDACTED]","qty":1,"msg":"user bought 10"}"#), "{earlier}");
+    }
     let refusing = |condition| format!("{{kind='redact', fields=['pin'], refuse_binary=true, match='{condition}'}}");
     assert_eq!(redact(&refusing("| logfmt | team=`pay`"), "\x06pay"), Err(RunError::BinaryRefused));
     assert!(redact(&refusing("{app=`other`}"), "\x06pay").is_ok());
@@ -331,8 +336,25 @@ fn a_document_that_is_too_large_to_split_loses_its_dropped_and_secret_members() 
         let stored = shown(&run_decoded(&format!("{{{stage}}}"), &document)).remove(0);
         assert!(!stored.contains("6789") && stored.contains("failed") && stored.contains("at line"), "{stage}");
     }
-    let line = r#"{"user":{"ssn":"6789"}}"#;
+    let line = r#"{"user":{"ssn":"6789"},"line":42}"#;
     assert_eq!(only_line(&run_decoded(&format!("{{{}}}", stages[0]), line)), Some(line));
+}
+
+#[test]
+fn a_member_that_did_not_fit_into_the_fields_is_not_taken_for_absent() {
+    let members = String::from_iter((0..200).map(|at| format!(r#""m{at}":1,"#)));
+    let document = format!(r#"{{{members}"message":"paid","pin":"6789","zone":"prod"}}"#);
+    for stage in ["kind='logql', query='| zone=`prod`'", "kind='drop', match='| zone!=`prod`'"] {
+        let stages = |parser| {
+            format!(
+                "{{kind='logql', query='{parser}'}}, {{{stage}}}, {{kind='redact', fields=['pin'], match='| zone=`prod`'}}"
+            )
+        };
+        let raw = run(&stages("| json"), &[&document], &[]);
+        for output in [raw, run_decoded(&stages("| json"), &document), run_decoded(&stages("| json m1"), &document)] {
+            assert!(only_line(&output).is_some_and(|line| !line.contains("6789")), "{stage}");
+        }
+    }
 }
 
 #[test]

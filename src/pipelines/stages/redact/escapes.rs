@@ -159,6 +159,8 @@ fn in_string(text: &[u8]) -> Option<(char, usize)> {
         [b'\\', b'n', ..] => Some(('\n', 2)),
         [b'\\', b'r', ..] => Some(('\r', 2)),
         [b'\\', b't', ..] => Some(('\t', 2)),
+        [b'\\', b'b', ..] => Some(('\x08', 2)),
+        [b'\\', b'f', ..] => Some(('\x0c', 2)),
         [b'\\', own @ (b'"' | b'\\' | b'/'), ..] => Some((char::from(*own), 2)),
         _ => None,
     }

@@ -35,7 +35,7 @@ use self::patterns::{SecretPattern, is_key_material};
 use self::values::DOUBLED_QUOTE;
 use super::{Stage, StageContext, Verdict};
 use crate::Pace;
-use crate::record::{PipelineRecord, is_named, is_slice_of};
+use crate::record::{PipelineRecord, UnstoredSecret, is_named, is_slice_of};
 
 /// Shorter secrets are replaced in fields only as a whole value, because they would match by chance.
 const SEARCHED_SECRET_BYTES_MIN: usize = 4;
@@ -122,8 +122,8 @@ impl Stage for RedactStage {
             spans.iter().map(|span| &line.as_bytes()[span.clone()]).filter(|secret| !is_keyword(secret)).collect();
         self.find_builtins_in(line.as_bytes(), &line_content, &mut spans);
         let unstored = std::mem::take(&mut record.unstored_secrets);
-        for (at, secret) in unstored.iter().map(SharedText::as_bytes).enumerate() {
-            spans.extend(places(line.as_bytes(), secret, &of_line, at < REDACTION_SEARCHED_SECRETS_MAX));
+        for (at, secret) in unstored.iter().enumerate() {
+            spans.extend(places(line.as_bytes(), secret, at < REDACTION_SEARCHED_SECRETS_MAX));
         }
         self.find_escaped_values(record, &unstored, &mut spans);
         let paired = self.paired_fields(record);
@@ -215,19 +215,19 @@ fn occurrences<'t>(text: &'t [u8], secret: &'t [u8]) -> impl Iterator<Item = Ran
     memmem::find_iter(text, secret).map(|at| at..at + secret.len())
 }
 
-/// Returns where a value was taken from the line, and where it is repeated unless it may recur by chance. If the line has changed since, any
-/// place may be the right one, unless the value is among those that the detectors have `found`.
-fn places(line: &[u8], value: &[u8], found: &BTreeSet<&[u8]>, may_search: bool) -> Vec<Range<usize>> {
+/// Returns where a value was taken from the line, and where it is repeated unless it may recur by chance. If the line has changed since, a
+/// captured value may be any word that equals it. Any other is beside its name, or was never in the line.
+fn places(line: &[u8], UnstoredSecret { value, is_captured }: &UnstoredSecret, may_search: bool) -> Vec<Range<usize>> {
+    let value = value.as_bytes();
     let source = value.first().and_then(|first| line.element_offset(first)).map(|at| at..at + value.len());
-    let is_lost = source.is_none() && !value.is_empty() && !is_keyword(value) && !found.contains(value);
-    let mut places = Vec::from_iter(source);
-    if may_search && (is_lost || is_unique(value)) {
-        places.extend(repetitions(line, value));
-        if places.is_empty() {
-            places.extend(occurrences(line, value));
-        }
-    }
-    places
+    let is_everywhere = is_unique(value)
+        || source.is_none()
+            && *is_captured
+            && !is_keyword(value)
+            && value.iter().any(|byte| !byte.is_ascii_punctuation());
+    let is_searched = is_everywhere || source.is_none() && value.len() >= SEARCHED_SECRET_BYTES_MIN;
+    let found = (may_search && is_searched).then(|| Vec::from_iter(repetitions(line, value)));
+    found.filter(|found| found.len() == 1 || is_everywhere).into_iter().flatten().chain(source).collect()
 }
 
 /// Returns true for a value that cannot recur by chance, unlike a word or a number, such as the value of `token_type` or `token_count`.
@@ -346,15 +346,18 @@ impl RedactStage {
     }
 
     /// Finds the values of secret fields, present or past, where the line has them with escapes.
-    fn find_escaped_values(&self, record: &PipelineRecord, unstored: &[SharedText], spans: &mut Vec<Range<usize>>) {
+    fn find_escaped_values(&self, record: &PipelineRecord, unstored: &[UnstoredSecret], spans: &mut Vec<Range<usize>>) {
         let line = record.record.line.as_bytes();
         if self.keys.is_none() || memchr::memchr(b'\\', line).is_none() {
             return;
         }
         let fields = record.earlier.iter().chain([&record.record]).flat_map(|it| &it.metadata);
-        let values = fields.filter(|(name, _)| self.redacts(name.as_str())).map(|(_, value)| value).chain(unstored);
-        // No encoder escapes a letter or a digit of ASCII.
-        let values = values.map(SharedText::as_bytes).filter(|value| !value.iter().all(u8::is_ascii_alphanumeric));
+        let values = fields.filter(|(name, _)| self.redacts(name.as_str())).map(|(_, value)| value);
+        let values = values.chain(unstored.iter().map(|secret| &secret.value));
+        // No encoder escapes a letter or a digit of ASCII. A single sign recurs by chance.
+        let values = values
+            .map(SharedText::as_bytes)
+            .filter(|value| value.len() > 1 && !value.iter().all(u8::is_ascii_alphanumeric));
         let values = Vec::from_iter(BTreeSet::from_iter(values).into_iter().take(REDACTION_SEARCHED_SECRETS_MAX));
         find_escaped(line, &values, spans);
     }
