@@ -100,7 +100,7 @@ pub struct Predecessor {
     succeeds: Option<u64>,
     ancestors: Vec<u64>,
     lineage: Lineage,
-    /// The shards' ends. A match rule notifies of the earlier records itself.
+    /// Where a match rule stops reading.
     offsets: Option<Vec<u64>>,
     /// When it has last notified.
     notified_at: Option<i64>,
@@ -112,23 +112,28 @@ pub struct Predecessor {
 }
 
 impl Predecessor {
-    /// `through` is the time through which a metric rule is known to be evaluated.
-    pub fn of(rule: &Rule, state: Option<&RuleState>, through: i64, ends: &[u64], now: i64) -> Self {
+    /// `through` is the time through which a metric rule is known to be evaluated. A match rule reads up to `ends` itself. Without
+    /// those, it leaves the matches that it has collected to a successor.
+    pub fn of(rule: &Rule, state: Option<&RuleState>, through: i64, ends: Option<&[u64]>, now: i64) -> Self {
         let Rule { origin, likeness, .. } = rule;
         let stored = state.map_or(origin.lineage().first, |state| state.resumes_at(origin));
         let first = match stored.max(through) {
-            _ if rule.is_match_rule() => now,
+            _ if rule.is_match_rule() => ends.map_or(stored, |_| now),
             // A successor with a shorter interval does not make up for the past.
             through if rule.schedule.after(through) > now => now,
             through => through,
         };
         Self {
-            id: xxh3_64(origin.id.as_bytes()),
+            id: ancestor_key(&origin.id),
             likeness: *likeness,
             succeeds: origin.succeeds,
             ancestors: origin.ancestors.clone(),
             lineage: Lineage { first, ..origin.lineage() },
-            offsets: rule.is_match_rule().then(|| ends.to_vec()),
+            offsets: origin.offsets.as_ref().map(|first| match (ends, state) {
+                (Some(ends), _) => ends.to_vec(),
+                (None, Some(state)) => state.position(origin),
+                (None, None) => first.clone(),
+            }),
             notified_at: state.filter(|_| rule.is_match_rule()).map(|state| state.notified_at),
             silence: origin.silence,
             active: match state {
@@ -204,6 +209,14 @@ pub struct Predecessors {
 }
 
 impl Predecessors {
+    /// Forgets the earlier match rules in whose place one of their name has read on, so that a second edit repeats nothing.
+    pub fn without_continued(mut self) -> Self {
+        let all = self.removed.iter().chain(&self.others).chain(&self.earlier);
+        let continued = BTreeSet::from_iter(all.flat_map(|it| it.ancestors.iter().map(|id| (*id, it.likeness.name))));
+        self.earlier.retain(|it| it.offsets.is_none() || !continued.contains(&(it.id, it.likeness.name)));
+        self
+    }
+
     /// Returns the rules with this query that a new one most likely stands for. Of equally similar ones,
     /// that is the last to have gone. In doubt it stands for several, and repeats rather than skips.
     fn of(&self, new: Likeness, now: i64) -> Vec<&Predecessor> {
@@ -257,8 +270,13 @@ impl Predecessors {
 impl RuleOrigin {
     /// Returns true if the rule may have taken the place of the one with this id.
     pub fn is_successor_of(&self, id: &str) -> bool {
-        self.ancestors.contains(&xxh3_64(id.as_bytes()))
+        self.ancestors.contains(&ancestor_key(id))
     }
+}
+
+/// Returns how [`RuleOrigin::ancestors`] names a rule.
+pub fn ancestor_key(id: &str) -> u64 {
+    xxh3_64(id.as_bytes())
 }
 
 impl StoredGroup {
@@ -270,24 +288,32 @@ impl StoredGroup {
         let (kept, mut removed): (Vec<_>, Vec<_>) = earlier.partition(|(_, it)| self.has_rule(&it.id));
         let replaced = predecessors.removed.iter().filter(|it| old.is_some() && it.offsets.is_none());
         let old_offset = old.map(|old| old.group.spec.query_offset).filter(|offset| *offset != spec.query_offset);
-        let added = spec.rules.iter().zip(&self.origins).filter(|(_, new)| kept.iter().all(|(_, it)| it.id != new.id));
-        let added = added.map(|(rule, _)| Likeness::of(&self.group, rule));
-        let added = BTreeSet::from_iter(added.map(|new| (new.query, new.receivers)));
+        let is_added = |origin: &RuleOrigin| kept.iter().all(|(_, it)| it.id != origin.id);
+        let likenesses = spec.rules.iter().zip(&self.origins);
+        let likenesses =
+            Vec::from_iter(likenesses.map(|(rule, it)| is_added(it).then(|| Likeness::of(&self.group, rule))));
+        let added = BTreeSet::from_iter(likenesses.iter().flatten().map(|new| (new.query, new.receivers)));
         let is_continued = |old: &Predecessor| added.contains(&(old.likeness.query, old.likeness.receivers));
-        for (rule, origin) in spec.rules.iter().zip(&mut self.origins) {
-            if kept.iter().all(|(_, it)| it.id != origin.id) {
-                let (is_metric, likeness) = (origin.offsets.is_none(), Likeness::of(&self.group, rule));
+        for ((rule, origin), likeness) in spec.rules.iter().zip(&mut self.origins).zip(likenesses) {
+            if let Some(likeness) = likeness {
+                let is_metric = origin.offsets.is_none();
                 let moved = predecessors.of(likeness, origin.since);
                 for predecessor in replaced.clone().filter(|_| is_metric).chain(moved.iter().copied()) {
                     predecessor.leave_to(origin);
                 }
                 origin.succeeds = if let [only] = moved[..] { Some(only.id) } else { None };
                 let edited = predecessors.edited(likeness, origin.since, old.is_some());
-                let edited = Vec::from_iter(edited.filter(|it| !is_metric && moved.is_empty() && !is_continued(it)));
+                let is_replaced =
+                    |it: &Predecessor| it.likeness.name == likeness.name && predecessors.removed.contains(it);
+                let edited =
+                    edited.filter(|it| !is_metric && (is_replaced(it) || moved.is_empty() && !is_continued(it)));
+                let edited = Vec::from_iter(edited);
                 edited.iter().for_each(|predecessor| predecessor.leave_to(origin));
-                let living = predecessors.others.iter().filter(|it| it.likeness.query == likeness.query);
-                let ancestors = moved.iter().copied().chain(edited).chain(living);
-                let ancestors = ancestors.flat_map(|it| [&it.id].into_iter().chain(&it.ancestors));
+                let living = predecessors.others.iter().filter(|it| {
+                    it.likeness.query == likeness.query || !is_metric && it.likeness.alerts == likeness.alerts
+                });
+                let parents = moved.iter().copied().chain(edited).chain(living);
+                let ancestors = parents.clone().map(|it| &it.id).chain(parents.flat_map(|it| &it.ancestors));
                 origin.ancestors = ancestors.take(ANCESTORS_MAX).copied().collect();
                 origin.handover = predecessors.handover(likeness, origin.since).filter(|_| is_metric);
                 let namesakes = moved.iter().filter(|it| it.likeness.name == likeness.name);

@@ -229,7 +229,7 @@ fn a_new_rule_waits_only_for_the_alerts_of_the_closest_rules_with_its_name_and_l
     let others = Vec::from_iter(old.iter().map(|rule| {
         let mut state = RuleState::new(rule.identity.clone());
         evaluate(&mut state, rule, 0, &["a"]);
-        Predecessor::of(rule, Some(&state), 0, &[], 0)
+        Predecessor::of(rule, Some(&state), 0, None, 0)
     }));
     for (own, expected) in
         [(chat, &[0, 2][..]), (pager, &[1]), ("receivers: [other], for: 1h", &[1]), ("labels: {a: b}", &[])]
@@ -627,7 +627,7 @@ fn group_with(old: Option<&StoredGroup>, now: i64, rules: &[(&str, &str)]) -> St
 }
 
 fn left_by(group: &StoredGroup, through: i64, now: i64) -> Vec<Predecessor> {
-    let left = |rule: &Rule| Predecessor::of(rule, None, through, &[now.cast_unsigned()], now);
+    let left = |rule: &Rule| Predecessor::of(rule, None, through, Some(&[now.cast_unsigned()]), now);
     Rule::all_of(group).unwrap().iter().map(left).collect()
 }
 
@@ -685,6 +685,31 @@ fn a_match_rule_with_another_query_is_a_new_one_and_the_old_one_ends() {
 }
 
 #[test]
+fn repeated_and_reverted_edits_of_a_query_never_read_a_record_again() {
+    let (mut group, mut earlier) = (group_with(None, 1, &[("A", r#"{a="0"}"#)]), RemovedRules::default());
+    for (value, now) in (0..30).map(|at| at % 3).zip(2..) {
+        let query = format!(r#"{{b="{value}"}}"#);
+        let (mut new, removed) = (group_with(Some(&group), now, &[("A", &query)]), left_by(&group, 0, now));
+        new.renew_edited(&group, now);
+        new.origins[0].offsets = Some(vec![now.cast_unsigned()]);
+        let (others, recent) = (Vec::new(), earlier.clone().needed(now).collect());
+        let predecessors = Predecessors { removed: removed.clone(), others, earlier: recent };
+        new.take_over(Some(&group), &predecessors.without_continued());
+        assert_eq!(offset_of(&new), now);
+        (group, earlier) = (new, earlier.with(&removed, now));
+    }
+}
+
+#[test]
+fn a_match_rule_without_an_ending_leaves_its_collected_matches_to_its_successor() {
+    let old = group_with(None, 1, &[("A", r#"{a="1"}"#)]);
+    let removed = vec![Predecessor::of(&Rule::all_of(&old).unwrap()[0], None, 0, None, 9)];
+    let mut new = group_with(Some(&old), 9, &[("B", r#"{a="1"}"#)]);
+    new.take_over(Some(&old), &Predecessors { removed, ..Predecessors::default() });
+    assert_eq!(offset_of(&new), 1);
+}
+
+#[test]
 fn an_ending_stays_reached_when_the_rules_alerts_end() {
     let group = group_with(None, 1, &[("A", r#"{a="1"}"#)]);
     let mut state = RuleState::new(Rule::all_of(&group).unwrap().remove(0).identity);
@@ -702,7 +727,7 @@ fn an_ending_stays_reached_when_the_rules_alerts_end() {
 fn the_last_notification_of_a_removed_match_rule_is_known_for_hours() {
     let rule = |name| Rule::all_of(&match_rule(name, "1h", 1, &[], &RemovedRules::default())).unwrap().remove(0);
     let state = RuleState { notified_at: 5, ..RuleState::new(rule("A").identity) };
-    let removed = RemovedRules::default().with(&[Predecessor::of(&rule("A"), Some(&state), 0, &[10], 10)], 10);
+    let removed = RemovedRules::default().with(&[Predecessor::of(&rule("A"), Some(&state), 0, Some(&[10]), 10)], 10);
     for (name, minutes, notified_at) in [("A", 60, Some(5)), ("B", 60, None), ("A", 300, None)] {
         assert_eq!(removed.clone().with(&[], minutes * MINUTE).notified_at(rule(name).likeness), notified_at);
         assert_eq!(offset_of(&match_rule(name, "1h", minutes * MINUTE, &[], &removed)), minutes * MINUTE);

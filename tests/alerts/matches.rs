@@ -254,3 +254,18 @@ async fn a_waiting_match_keeps_its_receiver_and_gets_no_text_of_the_rule_that_re
     receivers.set_reply("pager", Reply::Accept);
     assert!(!receivers.wait_for_text("pager", "panic 1").await.contains("logged in"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rule_that_moves_with_another_query_and_receiver_passes_on_its_matches_and_the_list_names_the_old_receiver() {
+    let receivers = Receivers::start().await;
+    receivers.set_reply("old", Reply::Status(503));
+    let world = single_node(&["old", "new"].map(|name| receivers.table(name, "webhook")).concat()).await;
+    let named = |name: &str, word: &str| group(name, &[json!({"alert": "Crash", "search": word, "receivers": [name]})]);
+    world.put_group(1, &named("old", "panic")).await;
+    push(&world, &[("db", 0, "panic 1")]).await;
+    world.put_group(1, &named("new", "fatal")).await;
+    assert_eq!(world.exchange(1, Method::DELETE, &format!("{RULER_PATH}/tests/old"), "").await.0, 202);
+    receivers.wait_for_text("new", "panic 1").await;
+    let (_, list) = world.exchange(1, Method::GET, "/prometheus/api/v1/rules", "").await;
+    assert!(list.contains("cannot send to old for a rule that was replaced"), "{list}");
+}

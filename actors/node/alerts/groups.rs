@@ -195,15 +195,15 @@ impl AlertsHandle {
     ) -> Result<(StoredGroup, Removal), GroupError> {
         let now = self.now();
         let mut new = StoredGroup::new(group.clone(), old, now, is_match.iter().map(|is| is.then(Vec::new)).collect());
-        // An older evaluator would drop the matches that the old rule has collected.
-        if let Some(old) = old.filter(|_| cluster.version() >= ClusterVersion::RECOVERY) {
+        if let Some(old) = old.filter(|_| has_endings(cluster)) {
             new.renew_edited(old, now);
         }
         let is_adding = new.origins.iter().any(|origin| origin.offsets.as_ref().is_some_and(Vec::is_empty));
         let ends = self.ends_for_change(is_adding, old, Some(&new)).await?;
         let added = new.origins.iter_mut().filter_map(|origin| origin.offsets.as_mut().filter(|it| it.is_empty()));
         added.for_each(|offsets| offsets.clone_from(&ends));
-        let predecessors = self.predecessors((cluster.catalogue(), table), group, Some(&new), &ends).await?;
+        let ends = has_endings(cluster).then_some(ends);
+        let predecessors = self.predecessors((cluster.catalogue(), table), group, Some(&new), ends.as_deref()).await?;
         let old = old.cloned();
         let take_over = move || {
             new.take_over(old.as_ref(), &predecessors);
@@ -279,13 +279,19 @@ impl AlertsHandle {
             }
             let table = self.table(cluster.catalogue()).await?;
             let ends = self.ends_for_change(false, Some(&stored.value), None).await?;
-            let rules = self.predecessors((cluster.catalogue(), &table), group, None, &ends).await?.removed;
+            let ends = has_endings(&cluster).then_some(ends);
+            let rules = self.predecessors((cluster.catalogue(), &table), group, None, ends.as_deref()).await?.removed;
             self.retire(&table, (&stored.value, None), &Removal { rules, ends }).await?;
             Ok(Some(stored.remove()))
         };
         let cluster = self.context.state.cluster().current();
         update_catalogue(&self.context, cluster, decide).await.map(drop)
     }
+}
+
+/// Returns true if every node lets a removed match rule notify of its last matches.
+fn has_endings(cluster: &ClusterState) -> bool {
+    cluster.version() >= ClusterVersion::RECOVERY
 }
 
 /// Describes the receivers that alerting rules name, and that are not configured for their tenants.

@@ -22,8 +22,8 @@ const ENDINGS_AT_ONCE: usize = 8;
 /// The rules that a change removes from a group.
 pub(super) struct Removal {
     pub(super) rules: Vec<Predecessor>,
-    /// See [`Ending::offsets`].
-    pub(super) ends: Vec<u64>,
+    /// See [`Ending::offsets`]. `None` while an older evaluator may run, which would ignore an ending.
+    pub(super) ends: Option<Vec<u64>>,
 }
 
 fn removed_rules(catalogue: &Catalogue, tenant: &str) -> Result<Vec<RemovedRules>, UndecodableObject> {
@@ -39,7 +39,7 @@ impl AlertsHandle {
         (catalogue, table): (&Catalogue, &RuleTable),
         group: &OwnedGroup,
         new: Option<&StoredGroup>,
-        ends: &[u64],
+        ends: Option<&[u64]>,
     ) -> Result<Predecessors, CatalogueError> {
         let (tenant, now) = (&group.tenant, self.now());
         let rules = new.into_iter().flat_map(|new| new.group.spec.rules.iter().zip(&new.origins));
@@ -75,11 +75,12 @@ impl AlertsHandle {
         earlier
             .iter_mut()
             .for_each(|rule| rule.active.retain(|id| alerts.contains(&rule.likeness.alerts) && is_active(id)));
-        Ok(Predecessors {
+        let predecessors = Predecessors {
             removed: removed.iter().map(describe).collect::<Result<_, _>>()?,
             others: others.iter().map(describe).collect::<Result<_, _>>()?,
             earlier,
-        })
+        };
+        Ok(predecessors.without_continued())
     }
 
     /// Notes the rules that a change removes from `old`, and prepares the end of the match rules among them.
@@ -92,7 +93,7 @@ impl AlertsHandle {
         Removal { rules, ends }: &Removal,
     ) -> Result<(), CatalogueError> {
         let prepare_end = async |group: StoredGroup| {
-            let Some(rule) = table.rules.get(&group.origins[0].id) else { return Ok(()) };
+            let Some((rule, ends)) = table.rules.get(&group.origins[0].id).zip(ends.as_ref()) else { return Ok(()) };
             let ending = Ending { group, offsets: ends.clone(), at: self.now() };
             let decide = async |cluster: Arc<ClusterState>| {
                 let (identity, ending) = (rule.identity.clone(), ending.clone());

@@ -16,6 +16,7 @@ use millpond_core::query::ast::LogExpr;
 use millpond_core::query::merge::{ResultData, ResultRecord};
 use millpond_core::query::plan::{LogQuery, Query, SortDirection};
 use millpond_core::rules::alerts::{Alert, value_text};
+use millpond_core::rules::lineage::ancestor_key;
 use millpond_core::rules::payload::NO_TIME;
 use millpond_core::rules::records::HistoryEntry;
 use millpond_core::rules::rule::{External, Rule};
@@ -24,7 +25,7 @@ use millpond_core::time::{nanos, to_rfc3339};
 
 use super::groups::{GroupError, GroupVisibility, missing_receivers};
 use super::status::{RuleStatus, RuleStatuses};
-use super::table::CompiledGroup;
+use super::table::{CompiledGroup, RuleTable};
 use super::term::destination_name;
 use super::{AlertsHandle, RuleFailure};
 use crate::query::{QueryRequest, QueryScope};
@@ -57,9 +58,16 @@ pub(super) fn too_long() -> GroupError {
     GroupError::Invalid(why.to_owned())
 }
 
-/// Describes the wait for senders, and the receivers that do not accept recorded samples.
-fn evaluator_warnings(groups: &[Arc<CompiledGroup>], statuses: &RuleStatuses) -> Vec<String> {
+/// Describes the wait for senders, and the receivers that do not accept recorded samples or the notifications of a replaced rule.
+fn evaluator_warnings(table: &RuleTable, groups: &[Arc<CompiledGroup>], statuses: &RuleStatuses) -> Vec<String> {
     let rules = groups.iter().flat_map(|group| group.rules.iter());
+    let ancestors = BTreeSet::from_iter(rules.clone().flat_map(|rule| &rule.origin.ancestors));
+    let replaced =
+        statuses.iter().filter(|(id, _)| !table.rules.contains_key(*id) && ancestors.contains(&ancestor_key(id)));
+    let stuck = replaced.flat_map(|(_, status)| &status.receiver_errors);
+    let stuck = BTreeSet::from_iter(
+        stuck.map(|(name, why)| format!("cannot send to {name} for a rule that was replaced: {why}")),
+    );
     let known = rules.filter_map(|rule| Some((rule, statuses.get(&rule.identity.id)?)));
     let until = known.clone().filter_map(|(_, status)| status.waits_until).max();
     let waiting =
@@ -67,7 +75,7 @@ fn evaluator_warnings(groups: &[Arc<CompiledGroup>], statuses: &RuleStatuses) ->
     let errors = known.filter(|(rule, _)| rule.spec.is_recording).flat_map(|(_, status)| &status.receiver_errors);
     let errors =
         BTreeSet::from_iter(errors.map(|(name, why)| format!("cannot send to {name} for a recording rule: {why}")));
-    waiting.into_iter().chain(errors).collect()
+    waiting.into_iter().chain(errors).chain(stuck).collect()
 }
 
 /// Builds a report. That takes long, so it is left to a worker thread.
@@ -100,7 +108,7 @@ impl AlertsHandle {
         let missing = missing_receivers(groups.iter().flat_map(|group| group.rules.iter()), &settings);
         let warnings = warning.into_iter().chain(of_groups).chain(missing);
         Ok(Reporter {
-            warnings: warnings.chain(evaluator_warnings(&groups, &statuses)).collect(),
+            warnings: warnings.chain(evaluator_warnings(&table, &groups, &statuses)).collect(),
             groups,
             room: Cell::new(self.context.memory.plan.listing()),
             filter,

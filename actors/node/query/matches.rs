@@ -7,17 +7,17 @@ use millpond_core::limits;
 use millpond_core::query::QueryError;
 use millpond_core::query::merge::{ResultRecord, records};
 use millpond_core::query::plan::OffsetQuery;
+use millpond_core::query::scheduler::QueryOrigin;
 
 use super::offsets::found;
 use super::running::QueryProgress;
 use super::{QueryAdmission, QueryScope, ReadSource, RecordPage, choose_spelling};
 
 impl QueryAdmission {
-    /// Returns for each shard the offset after its last acknowledged record.
+    /// Returns for each shard the offset after its last acknowledged record. That reads none, so it does not wait for clients' queries.
     pub async fn shard_ends(&self) -> Result<Vec<Result<u64, QueryError>>, QueryError> {
         self.check_shards_known().await?;
-        let reader = self.readers.reader(self.readers.scheduler().open_client()?);
-        reader.cost().wait_until_runnable().await?;
+        let reader = self.readers.reader(self.readers.scheduler().open(QueryOrigin::Peer));
         let shards = stream::iter((0..self.context().state.shards().count()).map(ShardId));
         let ends = shards.map(|shard| reader.probe(shard, u64::MAX)).buffered(limits::SHARDS as usize).collect().await;
         reader.cost().mark_finished();

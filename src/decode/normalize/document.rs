@@ -96,7 +96,7 @@ impl DocumentLayout {
                     }
                 }
                 // An empty message is used only if there is no other.
-                role => {
+                role @ (MemberRole::Time(_) | MemberRole::Text(_) | MemberRole::Other) => {
                     let rank = role.text_rank(value.is_string).map(|rank| (value.text.is_empty(), rank));
                     if let Some(rank) = rank.filter(|rank| *rank < text_rank) {
                         (layout.text_at, text_rank) = (Some(at), rank);

@@ -17,7 +17,7 @@ use millpond_core::rules::imports::{ImportNotices, ImportedRecords};
 use millpond_core::rules::message::ReceiverKind;
 use millpond_core::rules::silence::Silence;
 use millpond_core::rules::spec::duration_text;
-use millpond_core::rules::stored::{StoredGroup, group_key};
+use millpond_core::rules::stored::{OwnedGroup, StoredGroup, group_key};
 use millpond_core::time::{nanos, to_rfc3339};
 
 use super::own_tenant;
@@ -49,14 +49,22 @@ pub(super) async fn silence(alerts: AlertsHandle, request: Request) -> Result<Re
         })
     };
     let before = upgraded_cluster(&alerts.context, ClusterVersion::RECOVERY, "silences").await?;
-    let warnings =
-        unsilenced_receivers(&alerts, &find(&before)?.value, &rule).into_iter().filter(|_| seconds > 0).collect();
+    let StoredGroup { group: owned, origins } = &find(&before)?.value;
+    let mut warnings = if seconds > 0 { unsilenced_receivers(&alerts, owned, &rule) } else { Vec::new() };
+    let mut ends = Vec::new();
+    if seconds > 0
+        && owned.spec.rules.iter().zip(origins).any(|(it, origin)| it.name == rule && origin.offsets.is_some())
+    {
+        // A silence must also work during an outage.
+        for end in alerts.queries.shard_ends().await.map_err(unavailable)? {
+            let unknown =
+                |why| format!("the silence also covers the earlier matches in a shard that cannot be read: {why}");
+            warnings.extend(end.as_ref().err().map(unknown));
+            ends.push(end.unwrap_or(0));
+        }
+    }
     let decide = async |cluster: Arc<ClusterState>| {
-        let old = find(&cluster)?;
-        let mut rules = old.value.group.spec.rules.iter().zip(&old.value.origins);
-        let is_match_rule = rules.any(|(it, origin)| it.name == rule && origin.offsets.is_some());
-        let ends = if is_match_rule { known_ends(&alerts).await } else { Vec::new() };
-        let now = alerts.now();
+        let (old, now) = (find(&cluster)?, alerts.now());
         let mut new = old.value.clone();
         for (_, origin) in new.group.spec.rules.iter().zip(&mut new.origins).filter(|(it, _)| it.name == rule) {
             if seconds > 0 && origin.silence.is_none_or(|it| !it.covers(now)) {
@@ -74,13 +82,8 @@ pub(super) async fn silence(alerts: AlertsHandle, request: Request) -> Result<Re
     Ok(audited(&Success::new((), warnings), detail))
 }
 
-/// Returns the end of each shard. A silence or an import goes on during an outage, and then covers all records of the shard.
-async fn known_ends(alerts: &AlertsHandle) -> Vec<u64> {
-    alerts.queries.shard_ends().await.unwrap_or_default().into_iter().map(Result::unwrap_or_default).collect()
-}
-
 /// Returns a warning for each Alertmanager among a rule's receivers.
-fn unsilenced_receivers(alerts: &AlertsHandle, StoredGroup { group, .. }: &StoredGroup, rule: &str) -> Vec<String> {
+fn unsilenced_receivers(alerts: &AlertsHandle, group: &OwnedGroup, rule: &str) -> Vec<String> {
     let config = alerts.context.config();
     let own = group.spec.rules.iter().find(|it| it.name == rule).map(|it| &it.receivers).filter(|it| !it.is_empty());
     let selected = config.cluster.alerts.selected(&group.tenant, own.unwrap_or(&group.spec.receivers));
@@ -97,7 +100,8 @@ pub(super) async fn announce_import(alerts: AlertsHandle, request: Request) -> R
     let selector = [parse_select(&selector)?, principal.grant.matchers.clone()].concat();
     let records = ImportedRecords { selector, before };
     let cluster = upgraded_cluster(&alerts.context, ClusterVersion::RECOVERY, "notices of imports").await?;
-    let ends = known_ends(&alerts).await;
+    let ends = alerts.queries.shard_ends().await.and_then(|ends| ends.into_iter().collect());
+    let ends: Vec<u64> = ends.map_err(unavailable)?;
     let decide = async |cluster: Arc<ClusterState>| {
         let stored = cluster.catalogue().get::<ImportNotices>(&tenant).map_err(unavailable)?;
         let mut notices = stored.map(|stored| stored.value).unwrap_or_default();
