@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::rule::Rule;
 use crate::silence::Silence;
 use crate::spec::RuleSpec;
-use crate::state::RuleState;
+use crate::state::{Ending, RuleState};
 use crate::stored::{self, OwnedGroup, RuleOrigin, StoredGroup, serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,6 +98,8 @@ pub struct Predecessor {
     id: u64,
     pub likeness: Likeness,
     succeeds: Option<u64>,
+    #[serde(default)]
+    reads_on_from: Vec<u64>,
     ancestors: Vec<u64>,
     lineage: Lineage,
     /// Where a match rule stops reading.
@@ -127,6 +129,7 @@ impl Predecessor {
             id: ancestor_key(&origin.id),
             likeness: *likeness,
             succeeds: origin.succeeds,
+            reads_on_from: origin.reads_on_from.clone(),
             ancestors: origin.ancestors.clone(),
             lineage: Lineage { first, ..origin.lineage() },
             offsets: origin.offsets.as_ref().map(|first| match (ends, state) {
@@ -212,8 +215,8 @@ impl Predecessors {
     /// Forgets the earlier match rules in whose place one of their name has read on, so that a second edit repeats nothing.
     pub fn without_continued(mut self) -> Self {
         let all = self.removed.iter().chain(&self.others).chain(&self.earlier);
-        let continued = BTreeSet::from_iter(all.flat_map(|it| it.ancestors.iter().map(|id| (*id, it.likeness.name))));
-        self.earlier.retain(|it| it.offsets.is_none() || !continued.contains(&(it.id, it.likeness.name)));
+        let continued = BTreeSet::from_iter(all.flat_map(|it| &it.reads_on_from).copied());
+        self.earlier.retain(|it| !continued.contains(&it.id));
         self
     }
 
@@ -268,9 +271,10 @@ impl Predecessors {
 }
 
 impl RuleOrigin {
-    /// Returns true if the rule may have taken the place of the one with this id.
-    pub fn is_successor_of(&self, id: &str) -> bool {
-        self.ancestors.contains(&ancestor_key(id))
+    /// Returns true if the rule may have taken the place of a deleted one. One that has long existed beside that has not.
+    pub fn is_successor_of(&self, deleted: &RuleState) -> bool {
+        let is_in_time = |ending: &Ending| ending.at.saturating_sub(self.since) < nanos(limits::RULE_MOVE_WITHIN);
+        self.ancestors.contains(&ancestor_key(&deleted.rule.id)) && deleted.ending.as_ref().is_none_or(is_in_time)
     }
 }
 
@@ -312,8 +316,14 @@ impl StoredGroup {
                 let living = predecessors.others.iter().filter(|it| {
                     it.likeness.query == likeness.query || !is_metric && it.likeness.alerts == likeness.alerts
                 });
-                let parents = moved.iter().copied().chain(edited).chain(living);
-                let ancestors = parents.clone().map(|it| &it.id).chain(parents.flat_map(|it| &it.ancestors));
+                let parents = moved.iter().copied().chain(edited);
+                let ended = parents.clone().filter(|it| {
+                    !is_metric
+                        && it.likeness.name == likeness.name
+                        && predecessors.others.iter().all(|other| other.id != it.id)
+                });
+                origin.reads_on_from = ended.map(|it| it.id).take(ANCESTORS_MAX).collect();
+                let ancestors = parents.chain(living).flat_map(|it| [&it.id].into_iter().chain(&it.ancestors));
                 origin.ancestors = ancestors.take(ANCESTORS_MAX).copied().collect();
                 origin.handover = predecessors.handover(likeness, origin.since).filter(|_| is_metric);
                 let namesakes = moved.iter().filter(|it| it.likeness.name == likeness.name);

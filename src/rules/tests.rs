@@ -701,6 +701,24 @@ fn repeated_and_reverted_edits_of_a_query_never_read_a_record_again() {
 }
 
 #[test]
+fn a_rule_that_only_shares_a_name_neither_reads_on_for_a_removed_one_nor_gets_its_notifications() {
+    let rule = |query, now, predecessors: Predecessors| {
+        let mut new = group_with(None, now, &[("Panic", query)]);
+        new.take_over(None, &predecessors.without_continued());
+        new
+    };
+    let db = rule(r#"{a="db"}"#, 1, Predecessors::default());
+    let api = rule(r#"{a="api"}"#, 2, Predecessors { others: left_by(&db, 0, 2), ..Predecessors::default() });
+    let predecessors = Predecessors { removed: Vec::new(), others: left_by(&api, 0, 9), earlier: left_by(&db, 0, 5) };
+    assert_eq!(offset_of(&rule(r#"{a="db"}"#, 9, predecessors)), 5);
+    let mut state = RuleState::new(Rule::all_of(&db).unwrap().remove(0).identity);
+    for (at, is_moved) in [(5, true), (2 * MINUTE, false)] {
+        state.prepare_end(Ending { group: db.clone(), offsets: Vec::new(), at });
+        assert_eq!(api.origins[0].is_successor_of(&state), is_moved);
+    }
+}
+
+#[test]
 fn a_match_rule_without_an_ending_leaves_its_collected_matches_to_its_successor() {
     let old = group_with(None, 1, &[("A", r#"{a="1"}"#)]);
     let removed = vec![Predecessor::of(&Rule::all_of(&old).unwrap()[0], None, 0, None, 9)];
@@ -791,7 +809,7 @@ fn a_relabelled_recording_rule_stores_its_samples_under_the_first_id() {
 #[test]
 fn a_match_rule_begins_where_the_old_one_ends_if_its_query_is_edited_together_with_its_name_or_its_group() {
     let old = group_with(None, 1, &[("A", r#"{a="1"}"#)]);
-    let (id, gone) = (&old.origins[0].id, left_by(&old, 0, 5));
+    let (state, gone) = (RuleState::new(Rule::all_of(&old).unwrap().remove(0).identity), left_by(&old, 0, 5));
     let (removed, earlier) = (
         Predecessors { removed: gone.clone(), ..Predecessors::default() },
         Predecessors { earlier: gone, ..Predecessors::default() },
@@ -801,6 +819,6 @@ fn a_match_rule_begins_where_the_old_one_ends_if_its_query_is_edited_together_wi
     {
         let mut new = group_with(before, 9, &[(name, r#"{a="1"} != "x""#)]);
         new.take_over(before, predecessors);
-        assert_eq!((offset_of(&new), new.origins[0].is_successor_of(id)), (offset, offset == 5), "{name}");
+        assert_eq!((offset_of(&new), new.origins[0].is_successor_of(&state)), (offset, offset == 5), "{name}");
     }
 }

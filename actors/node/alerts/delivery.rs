@@ -162,7 +162,8 @@ impl Delivery {
         let Destination::Receiver(name) = &self.destination else { return Ok(()) };
         let (table, config) =
             (self.term.alerts.table(&self.term.catalogue()).await?, self.term.alerts.context.config());
-        let (rules, settings) = (table.continuing(stored), &config.cluster.alerts);
+        let Some(state) = self.state()?.map(|state| RuleState { outbox: Vec::new(), ..state }) else { return Ok(()) };
+        let (rules, settings) = (table.continuing(&state), &config.cluster.alerts);
         let named = rules.iter().map(|rule| &rule.identity).chain(rules.is_empty().then_some(stored));
         let mut receivers = Vec::from_iter(named.flat_map(|rule| settings.selected(&rule.tenant, &rule.receivers)));
         receivers.retain(|name| settings.receiver(&stored.tenant, name).is_some());
@@ -299,7 +300,7 @@ impl Delivery {
         };
         let rule = match state.ending.as_ref().filter(|_| !table.rules.contains_key(&self.id)) {
             Some(ending) => alerts.ended_rule(ending).await.ok().map(Arc::new),
-            None => table.continuing(&state.rule).into_iter().find(is_source).cloned(),
+            None => table.continuing(&state).into_iter().find(is_source).cloned(),
         };
         drop(table);
         let unchanged = message.alerts.iter_mut().filter(|(_, status)| *status == AlertStatus::Unchanged);

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use millpond_core::cluster::Catalogue;
 use millpond_core::id::RaftIndex;
-use millpond_core::rules::rule::{Rule, RuleIdentity};
+use millpond_core::rules::rule::Rule;
+use millpond_core::rules::state::RuleState;
 use millpond_core::rules::stored::{OwnedGroup, StoredGroup, tenant_prefix};
 
 use super::{AlertsHandle, RuleFailure};
@@ -65,10 +66,11 @@ impl RuleTable {
     }
 
     /// Returns the rule itself, or if it is deleted, those that may have taken its place.
-    pub(super) fn continuing<'a>(&'a self, stored: &'a RuleIdentity) -> Vec<&'a Arc<Rule>> {
+    pub(super) fn continuing<'a>(&'a self, state: &'a RuleState) -> Vec<&'a Arc<Rule>> {
+        let stored = &state.rule;
         // A metric rule with another name has other alerts.
         let is_successor = |rule: &&Arc<Rule>| {
-            rule.origin.is_successor_of(&stored.id) && (rule.is_match_rule() || rule.identity.name == stored.name)
+            rule.origin.is_successor_of(state) && (rule.is_match_rule() || rule.identity.name == stored.name)
         };
         let successors = || self.rules_of(&stored.tenant).filter(is_successor).collect();
         self.rules.get(&stored.id).map_or_else(successors, |rule| vec![rule])
