@@ -174,7 +174,7 @@ impl Pipeline {
                         }
                     }
                     if let Some(copy) = copy.as_mut().filter(|_| Some(index) < last_to_see_copy) {
-                        stage.apply(copy, copy_context);
+                        stage.apply(copy, &self.stages[..index], copy_context);
                     }
                 }
                 if pace.is_stopped() {
@@ -225,7 +225,7 @@ impl Pipeline {
                 queries.iter().for_each(|queries| queries.recognize(&mut record));
                 let mut failure = None;
                 let is_dropped = self.stages.iter().zip(&mut contexts).zip(1..).any(|((stage, context), number)| {
-                    let verdict = stage.apply(&mut record, context);
+                    let verdict = stage.apply(&mut record, &self.stages[..number - 1], context);
                     failure =
                         failure.or(record.failure.map(|reason| StageFailure { number, kind: stage.kind(), reason }));
                     verdict == Verdict::Drop

@@ -34,6 +34,8 @@ pub(crate) struct PipelineRecord {
     pub(crate) unstored_secrets: Vec<UnstoredSecret>,
     /// Set once a parser has extracted more than a record can hold.
     pub(crate) lacks_fields: bool,
+    /// The members of the line that are fields only for the current stage.
+    pub(crate) lent: TextPairs,
     pub(crate) is_redacted: bool,
     /// Set by a stage after which two fields may have the same name.
     pub(crate) has_new_names: bool,
@@ -170,6 +172,7 @@ impl PipelineRecord {
             sent_as: MessageValues::default(),
             unstored_secrets: Vec::new(),
             lacks_fields: false,
+            lent: Vec::new(),
             parsed: ParseState::default(),
             message: key.map(|key| MessageName::new(key, false)),
             is_redacted: false,
@@ -180,6 +183,12 @@ impl PipelineRecord {
     /// Returns true if its sender splits documents, but has left this one in the line.
     pub(crate) fn is_unsplit(&self) -> bool {
         self.message.as_ref().is_some_and(|name| name.key.is_empty())
+    }
+
+    /// Removes the fields that were lent, unless the stage has changed them.
+    pub(crate) fn return_members(&mut self, is_kept: impl Fn(&SharedText) -> bool) {
+        let lent = std::mem::take(&mut self.lent);
+        self.record.metadata.retain(|field| !lent.contains(field) || is_kept(&field.1));
     }
 
     /// Returns the labels as they were before any query could copy a part of the line into them.

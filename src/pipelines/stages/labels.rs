@@ -47,6 +47,10 @@ impl Stage for LabelsStage {
         Ok(stage)
     }
 
+    fn fields_read(&self) -> &[String] {
+        &self.names
+    }
+
     fn apply(&self, record: &mut PipelineRecord, _: &mut StageContext<'_>) -> Verdict {
         let old = record.labels.clone();
         // A field with the name of a label has a suffix.

@@ -12,7 +12,11 @@ mod steps;
 mod time;
 mod unsplit;
 
-use millpond_base::label::Labels;
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
+use millpond_base::label::{Labels, field_name};
+use millpond_base::limits::METADATA_BYTES_MAX;
 use millpond_base::record::SharedText;
 use millpond_decode::protocol::TimestampBounds;
 use serde::de::DeserializeOwned;
@@ -20,7 +24,7 @@ use toml::{Table, Value};
 
 use self::query::{Passes, RecordQuery, UNKNOWN};
 pub(crate) use self::split::StreamQueries;
-use self::steps::StepKind;
+use self::steps::{Step, StepKind};
 use self::unsplit::Members;
 use crate::Pace;
 use crate::record::{JsonOutcome, LineKind, ParseState, PipelineRecord, UnstoredSecret, is_named};
@@ -58,6 +62,11 @@ trait Stage: Send + Sync + 'static {
     /// Returns the query whose result it stores.
     fn query(&self) -> Option<&RecordQuery> {
         None
+    }
+
+    /// Returns the fields that it reads without a query.
+    fn fields_read(&self) -> &[String] {
+        &[]
     }
 
     /// Returns true if it needs the record as it was before each query.
@@ -240,9 +249,7 @@ impl ConditionalStage {
         if state.json == JsonOutcome::Failed && !may_drop && !self.is_redaction() {
             state.json = JsonOutcome::Complete;
         }
-        // A stage that destroys records runs only if the stored fields say so.
-        let with_members = (!may_drop).then(|| query.with_members(record)).flatten();
-        let mut passes = query.passes(with_members.as_ref().unwrap_or(record), state);
+        let mut passes = query.passes(record, state);
         // A line with fields may still be plain text, so a redaction also runs if it matches as that.
         if passes == Passes::No
             && self.is_redaction()
@@ -256,12 +263,53 @@ impl ConditionalStage {
         passes == Passes::Yes || passes == Passes::Unknown && self.is_redaction()
     }
 
-    pub(crate) fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
-        if !self.matches(record, context) {
+    /// Runs the stage on a record that has passed the `earlier` ones.
+    pub(crate) fn apply(
+        &self,
+        record: &mut PipelineRecord,
+        earlier: &[Self],
+        context: &mut StageContext<'_>,
+    ) -> Verdict {
+        if record.is_unsplit() || record.lacks_fields {
+            return self.apply_to_document(record, earlier, context);
+        }
+        if self.matches(record, context) { self.stage.apply(record, context) } else { Verdict::Keep }
+    }
+
+    /// Runs the stage as if the members of the line that it reads were fields, like those of a smaller document.
+    fn apply_to_document(
+        &self,
+        record: &mut PipelineRecord,
+        earlier: &[Self],
+        context: &mut StageContext<'_>,
+    ) -> Verdict {
+        if !self.selects(&record.labels, context) {
             return Verdict::Keep;
         }
-        let members = self.stage.has_paths().then(|| Members::of_unsplit(record)).flatten();
-        self.apply_knowing(record, members.map(|it| it.spelled()).iter().flatten(), |_| false, context)
+        let (line, is_unsplit) = (record.record.line.clone(), record.is_unsplit());
+        let members = LazyCell::new(|| Members::of(&line));
+        let queries = self.condition.iter().chain(self.stage.query());
+        let read = queries.flat_map(RecordQuery::unparsed_names).chain(self.stage.fields_read());
+        let missing =
+            BTreeSet::from_iter(read.filter(|name| record.value_of_key(name).is_none()).map(|name| field_name(name)));
+        let present = missing.iter().filter(|name| !steps_of(earlier).any(|step| step.removes(name)));
+        record.lent = present.filter_map(|name| members.as_ref()?.field(name)).collect();
+        record.record.metadata.extend_from_slice(&record.lent);
+        let (mut verdict, is_matched) = (Verdict::Keep, self.matches(record, context));
+        if is_matched && self.is_redaction() {
+            record.return_members(|_| false);
+            let members = (is_unsplit && self.follows_secrets()).then(|| members.as_ref()).flatten();
+            let secrets = members.map(|it| it.secrets(|name| self.stage.redacts(name), self.stage.has_paths()));
+            record.unstored_secrets = secrets.unwrap_or_default();
+        }
+        if is_matched {
+            verdict = self.stage.apply(record, context);
+        }
+        // A parser would have extracted them, and a new line may lack them.
+        let has_parser = is_matched && self.stage.query().is_some_and(|query| query.has_parser);
+        let are_needed = has_parser || !self.is_redaction() && record.record.line != line;
+        record.return_members(|value| are_needed && value.len() <= METADATA_BYTES_MAX / 2);
+        verdict
     }
 
     /// Like [`Self::matches`], for the copy of a raw Kafka message that has passed the earlier stages. The message keeps its line, so a
@@ -287,32 +335,21 @@ impl ConditionalStage {
         (copy, earlier): (Option<&PipelineRecord>, &[Self]),
         context: &mut StageContext<'_>,
     ) {
-        let steps = || earlier.iter().filter_map(|it| it.stage.query()).flat_map(|it| &it.steps);
-        let (is_parsed, is_captured) =
-            (|| steps().any(|it| it.is_json), |name: &str| steps().any(|it| it.gives_name(name)));
+        let is_parsed = || steps_of(earlier).any(|it| it.is_json);
         let members = (self.stage.has_paths() && is_parsed()).then(|| Members::of(&message.record.line)).flatten();
+        let of_paths = members.into_iter().flat_map(|it| it.secrets(|name| self.stage.redacts(name), true));
         let versions = copy.into_iter().flat_map(|copy| copy.earlier.iter().chain([&copy.record]));
-        let parsed = versions.flat_map(|version| &version.metadata);
-        self.apply_knowing(
-            message,
-            members.map(|it| it.spelled()).iter().flatten().chain(parsed),
-            is_captured,
-            context,
-        );
+        let parsed =
+            versions.flat_map(|version| &version.metadata).filter(|(name, _)| self.stage.redacts(name.as_str()));
+        let parsed = parsed.map(|(name, value)| UnstoredSecret {
+            value: value.clone(),
+            is_captured: steps_of(earlier).any(|it| it.gives_name(name.as_str())),
+        });
+        message.unstored_secrets = of_paths.chain(parsed).collect();
+        self.stage.apply(message, context);
     }
+}
 
-    /// Runs the stage. A redaction also replaces in the line the values of the secret ones among `fields`, which the record does not have.
-    fn apply_knowing<'f>(
-        &self,
-        record: &mut PipelineRecord,
-        fields: impl Iterator<Item = &'f (SharedText, SharedText)>,
-        is_captured: impl Fn(&str) -> bool,
-        context: &mut StageContext<'_>,
-    ) -> Verdict {
-        let secrets = fields.filter(|(name, _)| self.stage.redacts(name.as_str()));
-        let secrets = secrets
-            .map(|(name, value)| UnstoredSecret { value: value.clone(), is_captured: is_captured(name.as_str()) });
-        record.unstored_secrets = secrets.collect();
-        self.stage.apply(record, context)
-    }
+fn steps_of(stages: &[ConditionalStage]) -> impl Iterator<Item = &Step> {
+    stages.iter().filter_map(|it| it.stage.query()).flat_map(|it| &it.steps)
 }

@@ -1,7 +1,5 @@
 //! Runs a LogQL log query on single records.
 
-use std::collections::BTreeSet;
-
 use millpond_base::deletion::Dialect;
 use millpond_base::label::{Labels, Spelling, field_name};
 use millpond_decode::normalize::{MemberRole, access_fields};
@@ -16,7 +14,6 @@ use millpond_query::search::needs_unicode;
 use super::line_filters::{LeadingFilter, has_lost_syntax, passes_all, spells_member};
 use super::split::{is_document, may_name_message, role_of_label};
 use super::steps::{QueryRun, Step, StepKind};
-use super::unsplit::Members;
 use crate::record::{JsonOutcome, LineKind, ParseState, PipelineRecord};
 
 /// A log query whose selector is optional.
@@ -126,16 +123,10 @@ impl RecordQuery {
         self.selector.as_ref().is_none_or(|selector| selector.matches(labels))
     }
 
-    /// If the record is a document that was not split, returns it with the members that the filters read before any parser.
-    pub(super) fn with_members(&self, record: &PipelineRecord) -> Option<PipelineRecord> {
-        let unparsed = self.steps.iter().take_while(|step| record.is_unsplit() && !step.is_parser()).count();
-        let missing =
-            BTreeSet::from_iter(filtered_names(&self.steps[..unparsed]).filter(|name| record.value(name).is_none()));
-        let members = missing.first().and_then(|_| Members::of_unsplit(record))?;
-        let mut split = PipelineRecord::new(&record.labels, &record.record);
-        split.message.clone_from(&record.message);
-        split.record.metadata.extend(missing.into_iter().filter_map(|name| members.field(name)));
-        Some(split)
+    /// Returns the names that it reads before any parser.
+    pub(super) fn unparsed_names(&self) -> impl Iterator<Item = &String> {
+        let steps = self.steps.iter().take_while(|step| !step.is_parser());
+        steps.filter(|step| step.kind == StepKind::Filter || step.is_formatter()).flat_map(|step| &step.names)
     }
 
     pub(super) fn passes(&self, record: &PipelineRecord, state: ParseState) -> Passes {

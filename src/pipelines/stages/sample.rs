@@ -23,6 +23,10 @@ impl Stage for SampleStage {
             .ok_or_else(|| "`keep` must be above 0 and at most 1, such as 0.1 for a tenth".to_owned())
     }
 
+    fn fields_read(&self) -> &[String] {
+        self.by.as_slice()
+    }
+
     fn apply(&self, record: &mut PipelineRecord, _: &mut StageContext<'_>) -> Verdict {
         let hash = match self.by.as_ref().and_then(|name| record.value_of_key(name)).filter(|value| !value.is_empty()) {
             Some(value) => xxh3_64(value.as_bytes()),

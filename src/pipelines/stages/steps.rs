@@ -6,7 +6,7 @@ use std::cell::LazyCell;
 use millpond_base::label::Spelling;
 use millpond_decode::normalize::TextPairs;
 use millpond_query::QueryError;
-use millpond_query::ast::{DropKeepSelector, PipelineStage};
+use millpond_query::ast::{DropKeepSelector, LabelAssignmentValue, PipelineStage};
 use millpond_query::pipeline::{
     ERROR, ERROR_DETAILS, LabelOrigin, LogPipeline, PipelineErrorKind, PipelineInput, ProcessedRecord, formatted_names,
 };
@@ -45,6 +45,8 @@ pub(super) struct Step {
     /// Whether the targets differ from the names.
     pub(super) renames: bool,
     pub(super) is_json: bool,
+    /// The new names that `label_format` gives to existing labels.
+    aliases: Vec<String>,
     /// The expression, if it gives names to parts of a line that does not name them.
     captures: Option<String>,
 }
@@ -57,7 +59,10 @@ impl Step {
         if let PipelineStage::Json(keys) | PipelineStage::Logfmt { fields: keys, .. } = stage {
             (names, targets) = keys.iter().map(|key| (key.expression.clone(), key.label.clone())).unzip();
         }
+        let mut aliases = Vec::new();
         if let PipelineStage::LabelFormat(formats) = stage {
+            let renames = formats.iter().filter(|format| matches!(format.source, LabelAssignmentValue::Rename(_)));
+            aliases.extend(renames.map(|format| format.label.clone()));
             targets.extend(formats.iter().map(|format| format.label.clone()));
         }
         if let PipelineStage::Drop(choices) | PipelineStage::Keep(choices) = stage {
@@ -94,7 +99,7 @@ impl Step {
         } else {
             None
         };
-        Ok(Self { kind, pipeline, renames: names != targets, names, targets, is_json, captures })
+        Ok(Self { kind, pipeline, renames: names != targets, names, targets, is_json, aliases, captures })
     }
 
     pub(super) fn is_parser(&self) -> bool {
@@ -107,11 +112,12 @@ impl Step {
             && self.names.iter().any(|name| name == label) == (self.kind == StepKind::Drop)
     }
 
-    /// Returns true for a parser that gives this name to a value that has none in the line, or another.
+    /// Returns true if it gives this name to a value that has none in the line, or another.
     pub(super) fn gives_name(&self, label: &str) -> bool {
         let is_renamed = || self.names.iter().zip(&self.targets).any(|(key, target)| target == label && key != label);
         self.captures.as_ref().is_some_and(|text| text.contains(&format!("<{label}>")))
             || self.is_parser() && is_renamed()
+            || self.aliases.iter().any(|alias| alias == label)
     }
 
     /// Like [`Self::may_remove`], unless that depends on the label's value.
@@ -348,13 +354,16 @@ impl<'a> QueryRun<'a> {
 
     fn lacks_values(&self, template: &Step) -> bool {
         let names = || template.names.iter().map(String::as_str);
+        let is_unparsed = self.state.has_matched.is_none() && self.state.json == JsonOutcome::Complete;
+        // The other members would be in no field.
+        if is_unparsed && self.record.lent.iter().any(|(lent, _)| names().any(|name| lent.as_str() == name)) {
+            return true;
+        }
         if names().any(|name| self.value(name).is_some() && self.record.message.iter().any(|own| own.is(name))) {
             return false;
         }
-        if self
-            .line_name()
-            .is_some_and(|own| !own.is_guessed && is_document(&self.output.line) && names().any(|name| own.is(name)))
-        {
+        let is_unextracted = is_unparsed || is_document(&self.output.line);
+        if self.line_name().is_some_and(|own| !own.is_guessed && is_unextracted && names().any(|name| own.is(name))) {
             return true;
         }
         let sent_labels = self.record.sent_labels();

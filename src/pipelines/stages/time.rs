@@ -45,6 +45,10 @@ impl Stage for TimeStage {
         })
     }
 
+    fn fields_read(&self) -> &[String] {
+        std::slice::from_ref(&self.field)
+    }
+
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
         let defaults =
             TimestampDefaults { now: context.bounds.now, zone: self.zone.clone(), format: self.format.clone() };

@@ -1,15 +1,17 @@
 //! The members of a document that is still in the line, because it was too large to split, had no message, or is a raw Kafka message.
 
+use std::cell::LazyCell;
 use std::ops::Range;
 
 use millpond_base::label::field_name;
-use millpond_base::limits::LABEL_NAME_BYTES_MAX;
+use millpond_base::limits::{LABEL_NAME_BYTES_MAX, REDACTION_SEARCHED_SECRETS_MAX};
 use millpond_base::record::SharedText;
-use millpond_decode::normalize::{MemberRole, TextPairs, role};
+use millpond_decode::normalize::{MemberRole, role};
 use serde::de::{DeserializeOwned, IgnoredAny};
 
+use super::redact::distinct_words;
 use super::split::is_document;
-use crate::record::PipelineRecord;
+use crate::record::{PipelineRecord, UnstoredSecret};
 
 pub(super) struct Members {
     document: SharedText,
@@ -69,40 +71,58 @@ impl Members {
         Some(())
     }
 
-    /// Returns true if the document has, or may have had, a value for the member that LogQL spells as `label`.
+    fn text(&self, place: &Range<usize>) -> &str {
+        &self.document.as_str()[place.clone()]
+    }
+
+    /// Returns the value of the member that LogQL spells as `label`, as the document has it.
+    fn value(&self, label: &str) -> Option<&str> {
+        let named = self.places.iter().filter(|(name, _)| field_name(name) == label);
+        named.map(|(_, place)| self.text(place)).find(|text| !matches!(*text, "null" | r#""""#))
+    }
+
+    fn message(&self) -> Option<&str> {
+        let texts = self.places.iter().map(|(name, place)| (role(name.as_bytes()), self.text(place)));
+        let ranked = texts.filter_map(|(role, text)| Some((role.text_rank(text.starts_with('"'))?, text)));
+        ranked.min_by_key(|(rank, _)| *rank).map(|(_, text)| text)
+    }
+
+    /// Returns true if the document has, or may have had, a value for `label`.
     pub(super) fn may_have(&self, label: &str) -> bool {
-        let has_value = |place: &Range<usize>| !matches!(&self.document.as_str()[place.clone()], "null" | r#""""#);
-        self.is_partial || self.places.iter().any(|(name, place)| field_name(name) == label && has_value(place))
+        self.is_partial || self.value(label).is_some()
     }
 
-    /// Returns each with a slice of the document as its value, so a string keeps its escapes.
-    pub(super) fn spelled(&self) -> TextPairs {
-        let spelled = |(name, place): &(String, Range<usize>)| {
-            let text = &self.document.as_str()[place.clone()];
-            let text = text.strip_prefix('"').map_or(text, |rest| rest.strip_suffix('"').unwrap_or(rest));
-            (name.as_str().into(), SharedText::within(self.document.buffer(), text))
-        };
-        self.places.iter().map(spelled).collect()
-    }
-
-    /// Returns the field that LogQL would spell as `label`.
+    /// Returns the field that `| json` would extract as `label`.
     pub(super) fn field(&self, label: &str) -> Option<(SharedText, SharedText)> {
-        let (name, place) = self.places.iter().find(|(name, _)| field_name(name) == label)?;
-        let text = &self.document.as_str()[place.clone()];
+        let text = self.value(label)?;
         let value = if text.starts_with('"') { first_value::<String>(text)?.0.into() } else { text.into() };
-        Some((name.as_str().into(), value))
+        Some((label.into(), value))
+    }
+
+    /// Returns the places where the message repeats a secret member, and with `are_unnamed` those members themselves.
+    pub(super) fn secrets(&self, is_secret: impl Fn(&str) -> bool, are_unnamed: bool) -> Vec<UnstoredSecret> {
+        let values = self.places.iter().filter(|(name, _)| is_secret(name)).map(|(_, place)| self.text(place));
+        let values =
+            values.map(|text| text.strip_prefix('"').map_or(text, |rest| rest.strip_suffix('"').unwrap_or(rest)));
+        let message = LazyCell::new(|| self.message().unwrap_or_default());
+        let repeated = values.clone().take(REDACTION_SEARCHED_SECRETS_MAX).flat_map(|value| {
+            let message = *message;
+            distinct_words(message.as_bytes(), value.as_bytes()).map(move |span| &message[span])
+        });
+        let secret =
+            |text| UnstoredSecret { value: SharedText::within(self.document.buffer(), text), is_captured: false };
+        values.filter(|_| are_unnamed).chain(repeated).map(secret).collect()
     }
 
     /// Returns the document with `null` for the members whose fields would be gone, had it not been too large to split. A document without
     /// a message is the line in any size, and so stays.
     pub(super) fn without(&self, is_removed: impl Fn(&str) -> bool) -> Option<String> {
         let (text, mut output, mut at) = (self.document.as_str(), String::new(), 0);
-        let is_message = |(name, place): &(String, Range<usize>)| {
-            role(name.as_bytes()).text_rank(text[place.clone()].starts_with('"')).is_some()
-        };
-        self.places.iter().any(is_message).then_some(())?;
+        self.message()?;
         for (name, place) in &self.places {
-            if role(name.as_bytes()) == MemberRole::Other && is_removed(&field_name(name)) {
+            let is_inside_message =
+                name.split_once('.').is_some_and(|(outer, _)| role(outer.as_bytes()).text_rank(false).is_some());
+            if role(name.as_bytes()) == MemberRole::Other && !is_inside_message && is_removed(&field_name(name)) {
                 output.extend([&text[at..place.start], "null"]);
                 at = place.end;
             }

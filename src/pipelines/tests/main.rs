@@ -265,6 +265,12 @@ fn a_kafka_message_loses_the_secrets_that_the_whole_pipeline_would_not_store() {
         (&format!("{{kind='redact', builtin=['email']}}, {parser}"), "login a@b.com 123", "[REDACTED] [REDACTED] |"),
         (&parser.replace("}, {", "}, {kind='redact', builtin=['email']}, {"), "login a@b.com 123", "] [REDACTED] |"),
         (&rewrite.replace("level!=`debug`", "msg!=``"), "level=info msg=paid pin=1234", "pin=[REDACTED] |"),
+        (&parser.replace("| pattern", "| decolorize | pattern"), "login ann \x1b[1m4829\x1b[0m", "m[REDACTED]\x1b"),
+        (
+            "{kind='logql', query='| logfmt | label_format pin=code'}, {kind='redact', builtin=['email']}, {kind='redact', fields=['pin']}",
+            "to=a@b.com code=482",
+            "code=[REDACTED] |",
+        ),
         (parser, "login 1 1", "login 1 [REDACTED] |"),
         (&format!("{{kind='redact', patterns=['ann']}}, {parser}"), "login ann 1234", "[REDACTED] [REDACTED] |"),
         (path, r#"{"db":{"pin":"a\u0026b"},"level":"debug"}"#, r#"{"db":{"pin":"[REDACTED]"},"level":"debug"}"#),
@@ -313,14 +319,32 @@ fn a_secret_that_a_parser_has_decoded_leaves_the_line_in_which_it_is_escaped() {
 }
 
 #[test]
-fn a_filter_on_a_member_of_a_document_that_stays_whole_destroys_nothing() {
-    for stage in ["kind='drop', match='| team!=`web`'", "kind='logql', query='| team=`web`'"] {
-        let (stored, counts) = run_decoded(&format!("{{{stage}}}"), r#"{"team":"web","order":4711}"#);
-        assert_eq!((stored.len(), counts.failed), (1, 1), "{stage}");
-        assert!(run_decoded(&format!("{{{stage}}}"), r#"{"order":4711}"#).0.is_empty(), "{stage}");
+fn stages_read_the_members_of_a_document_that_stays_whole_like_fields() {
+    let wide = String::from_iter((0..200).map(|at| format!(r#""m{at}":1,"#))) + r#""message":"paid","#;
+    let large = format!(r#""message":"paid","trace":"{}","#, "z".repeat(70_000));
+    let redact = |condition| format!("{{kind='redact', fields=['pin'], match='{condition}'}}");
+    let logql = |query| format!("{{kind='logql', query='{query}'}}");
+    for start in [r#""message":"paid","#, "", &wide, &large] {
+        let stored = |stages: &[&str]| {
+            let document = format!(r#"{{{start}"pin":"6789","zone":"web"}}"#);
+            shown(&run_decoded(&stages.join(","), &document)).pop()
+        };
+        let has = |stages: &[&str], text| stored(stages).unwrap().contains(text);
+        assert!(has(&["{kind='drop', match='| zone!=`web`'}"], "web"));
+        assert_eq!(stored(&["{kind='drop', match='| zone=`web`'}"]), None);
+        assert!(has(&[&logql("| label_format z=zone"), &logql("| z=`web`")], "z=web"));
+        assert!(has(&[&logql("| label_format z=zone | keep z")], "z=web"));
+        assert!(has(&[&redact("| zone!=`web`")], "6789"));
+        assert!(!has(&["{kind='labels', names=['zone']}", &redact("{zone=`web`}")], "6789"));
+        assert!(!has(&[&logql("| json"), "{kind='labels', names=['zone']}", &redact("{zone=`web`}")], "6789"));
+        assert!(!has(&[&logql("| drop zone"), &redact("| zone=``")], "6789"));
+        let template = logql("| line_format `{{.zone}} {{.message}}`");
+        assert!(start.is_empty() || has(&[&logql("| json"), &template], "web paid") && has(&[&template], "paid"));
+        assert!(has(&[&template], "6789"));
     }
-    let masked = run_decoded("{kind='redact', patterns=['4711'], match='| team!=`web`'}", r#"{"team":"web","a":4711}"#);
-    assert!(shown(&masked)[0].contains("4711"));
+    let repeated = format!(r#"{{{}"pin":"6789","order":6789}}"#, large.replace("paid", "your pin is 6789"));
+    let stored = shown(&run_decoded("{kind='redact', fields=['pin']}", &repeated)).remove(0);
+    assert!(stored.contains("your pin is [REDACTED]") && stored.contains(r#""order":6789"#));
 }
 
 #[test]

@@ -18,7 +18,7 @@ use crate::record::PipelineRecord;
 use crate::stages::Stage as _;
 
 /// Returns true if an equal value is hardly a coincidence.
-fn is_distinct(secret: &[u8]) -> bool {
+pub(super) fn is_distinct(secret: &[u8]) -> bool {
     secret.len() >= SEARCHED_SECRET_BYTES_MIN && !is_keyword(secret)
 }
 

@@ -226,7 +226,12 @@ fn places(line: &[u8], UnstoredSecret { value, is_captured }: &UnstoredSecret, m
             && !is_keyword(value)
             && value.iter().any(|byte| !byte.is_ascii_punctuation());
     let is_searched = is_everywhere || source.is_none() && value.len() >= SEARCHED_SECRET_BYTES_MIN;
-    let found = (may_search && is_searched).then(|| Vec::from_iter(repetitions(line, value)));
+    let mut found = (may_search && is_searched).then(|| Vec::from_iter(repetitions(line, value)));
+    // A parser may have captured it after a letter, such as that of an escape.
+    if let Some(found) = found.as_mut().filter(|found| found.is_empty() && is_everywhere && copies::is_distinct(value))
+    {
+        found.extend(occurrences(line, value));
+    }
     found.filter(|found| found.len() == 1 || is_everywhere).into_iter().flatten().chain(source).collect()
 }
 
@@ -254,6 +259,11 @@ fn is_stated(line: &str, name: &str, value: &str) -> bool {
 /// Finds a secret where it is a word. A unique one may also adjoin letters, such as those of an escape.
 fn repetitions<'t>(text: &'t [u8], secret: &'t [u8]) -> impl Iterator<Item = Range<usize>> + 't {
     occurrences(text, secret).filter(|span| is_word(text, span) || is_unique(secret))
+}
+
+/// Like [`repetitions`], unless the secret is so short or so common that it may recur by chance.
+pub(super) fn distinct_words<'t>(text: &'t [u8], secret: &'t [u8]) -> impl Iterator<Item = Range<usize>> + 't {
+    copies::is_distinct(secret).then(|| repetitions(text, secret)).into_iter().flatten()
 }
 
 /// A short part of a number or an address with points is not a word.
