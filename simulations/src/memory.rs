@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond_actors::context::memory::MemoryPool;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::node::SimNode;
 
@@ -34,12 +34,21 @@ pub(crate) fn find_excess(nodes: &[Arc<SimNode>]) -> Option<String> {
     })
 }
 
-/// Waits for cancellations to propagate, then returns a violation if any memory is still reserved.
+/// Waits for cancellations to propagate, then returns a violation if a pool does not become empty. Rules go on reading, so one may be in
+/// use at any single moment.
 pub(crate) async fn find_leak(nodes: &[Arc<SimNode>]) -> Option<String> {
     sleep(CANCELLATION_DELAY).await;
-    nodes.iter().find_map(|node| {
-        let charged = pools(node).into_iter().find(|(_, account)| account.used() > 0)?;
-        let (what, account) = charged;
-        Some(format!("node {} still reserves {} bytes for {what} after all have finished", node.id, account.used()))
-    })
+    let deadline = Instant::now() + CANCELLATION_DELAY;
+    for (id, (what, pool)) in nodes.iter().flat_map(|node| pools(node).into_iter().map(|pool| (node.id, pool))) {
+        while pool.used() > 0 {
+            if Instant::now() >= deadline {
+                return Some(format!(
+                    "node {id} still reserves {} bytes for {what} after all have finished",
+                    pool.used()
+                ));
+            }
+            sleep(Duration::from_millis(1)).await;
+        }
+    }
+    None
 }

@@ -484,3 +484,11 @@ fn a_deleted_user_leaves_the_alerts_although_the_clock_has_gone_back() {
 fn a_node_that_is_behind_does_not_finish_an_upgrade_past_a_new_member() {
     assert_plan_passes("upgrade-finished-by-a-node-that-is-behind.json");
 }
+
+/// Bug (seed 2989677): the check for leaked memory failed on 65 bytes, which were the answer to the match rules' poll of a shard's end.
+///
+/// Fix: a pool must become empty, but not at one given moment.
+#[test]
+fn an_answer_in_flight_is_not_a_leak() {
+    assert_plan_passes("poll-in-flight-at-the-end.json");
+}
