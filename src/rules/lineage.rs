@@ -98,8 +98,6 @@ pub struct Predecessor {
     id: u64,
     pub likeness: Likeness,
     succeeds: Option<u64>,
-    #[serde(default)]
-    reads_on_from: Vec<u64>,
     ancestors: Vec<u64>,
     lineage: Lineage,
     /// Where a match rule stops reading.
@@ -129,7 +127,6 @@ impl Predecessor {
             id: ancestor_key(&origin.id),
             likeness: *likeness,
             succeeds: origin.succeeds,
-            reads_on_from: origin.reads_on_from.clone(),
             ancestors: origin.ancestors.clone(),
             lineage: Lineage { first, ..origin.lineage() },
             offsets: origin.offsets.as_ref().map(|first| match (ends, state) {
@@ -212,14 +209,6 @@ pub struct Predecessors {
 }
 
 impl Predecessors {
-    /// Forgets the earlier match rules in whose place one of their name has read on, so that a second edit repeats nothing.
-    pub fn without_continued(mut self) -> Self {
-        let all = self.removed.iter().chain(&self.others).chain(&self.earlier);
-        let continued = BTreeSet::from_iter(all.flat_map(|it| &it.reads_on_from).copied());
-        self.earlier.retain(|it| !continued.contains(&it.id));
-        self
-    }
-
     /// Returns the rules with this query that a new one most likely stands for. Of equally similar ones,
     /// that is the last to have gone. In doubt it stands for several, and repeats rather than skips.
     fn of(&self, new: Likeness, now: i64) -> Vec<&Predecessor> {
@@ -302,9 +291,6 @@ impl StoredGroup {
             if let Some(likeness) = likeness {
                 let is_metric = origin.offsets.is_none();
                 let moved = predecessors.of(likeness, origin.since);
-                for predecessor in replaced.clone().filter(|_| is_metric).chain(moved.iter().copied()) {
-                    predecessor.leave_to(origin);
-                }
                 origin.succeeds = if let [only] = moved[..] { Some(only.id) } else { None };
                 let edited = predecessors.edited(likeness, origin.since, old.is_some());
                 let is_replaced =
@@ -312,17 +298,14 @@ impl StoredGroup {
                 let edited =
                     edited.filter(|it| !is_metric && (is_replaced(it) || moved.is_empty() && !is_continued(it)));
                 let edited = Vec::from_iter(edited);
-                edited.iter().for_each(|predecessor| predecessor.leave_to(origin));
                 let living = predecessors.others.iter().filter(|it| {
                     it.likeness.query == likeness.query || !is_metric && it.likeness.alerts == likeness.alerts
                 });
                 let parents = moved.iter().copied().chain(edited);
-                let ended = parents.clone().filter(|it| {
-                    !is_metric
-                        && it.likeness.name == likeness.name
-                        && predecessors.others.iter().all(|other| other.id != it.id)
-                });
-                origin.reads_on_from = ended.map(|it| it.id).take(ANCESTORS_MAX).collect();
+                // Of several match rules, the last has read on for the others.
+                let last = parents.clone().map(|it| it.at).max();
+                let continued = parents.clone().filter(|it| is_metric || Some(it.at) == last);
+                replaced.clone().filter(|_| is_metric).chain(continued).for_each(|it| it.leave_to(origin));
                 let ancestors = parents.chain(living).flat_map(|it| [&it.id].into_iter().chain(&it.ancestors));
                 origin.ancestors = ancestors.take(ANCESTORS_MAX).copied().collect();
                 origin.handover = predecessors.handover(likeness, origin.since).filter(|_| is_metric);

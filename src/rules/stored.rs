@@ -57,9 +57,6 @@ pub struct RuleOrigin {
     /// A hash of the id of the one whose place it has taken, so that no third rule makes up for the same time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub succeeds: Option<u64>,
-    /// Those of the removed match rules of its name from whose end it has read on.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub reads_on_from: Vec<u64>,
     /// Those of the rules that it stands for once they are deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ancestors: Vec<u64>,

@@ -694,17 +694,28 @@ fn repeated_and_reverted_edits_of_a_query_never_read_a_record_again() {
         new.origins[0].offsets = Some(vec![now.cast_unsigned()]);
         let (others, recent) = (Vec::new(), earlier.clone().needed(now).collect());
         let predecessors = Predecessors { removed: removed.clone(), others, earlier: recent };
-        new.take_over(Some(&group), &predecessors.without_continued());
+        new.take_over(Some(&group), &predecessors);
         assert_eq!(offset_of(&new), now);
         (group, earlier) = (new, earlier.with(&removed, now));
     }
 }
 
 #[test]
+fn an_edit_just_after_a_move_does_not_go_back_to_the_end_of_the_moved_rule() {
+    let (first, moved) = (group_with(None, 1, &[("A", r#"{a="1"}"#)]), group_with(None, 4, &[("A", r#"{a="1"}"#)]));
+    let mut new = group_with(Some(&moved), 9, &[("A", r#"{a="2"}"#)]);
+    new.renew_edited(&moved, 9);
+    new.origins[0].offsets = Some(vec![9]);
+    let (removed, earlier) = (left_by(&moved, 0, 9), left_by(&first, 0, 5));
+    new.take_over(Some(&moved), &Predecessors { removed, others: Vec::new(), earlier });
+    assert_eq!(offset_of(&new), 9);
+}
+
+#[test]
 fn a_rule_that_only_shares_a_name_neither_reads_on_for_a_removed_one_nor_gets_its_notifications() {
     let rule = |query, now, predecessors: Predecessors| {
         let mut new = group_with(None, now, &[("Panic", query)]);
-        new.take_over(None, &predecessors.without_continued());
+        new.take_over(None, &predecessors);
         new
     };
     let db = rule(r#"{a="db"}"#, 1, Predecessors::default());

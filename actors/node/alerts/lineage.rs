@@ -75,12 +75,11 @@ impl AlertsHandle {
         earlier
             .iter_mut()
             .for_each(|rule| rule.active.retain(|id| alerts.contains(&rule.likeness.alerts) && is_active(id)));
-        let predecessors = Predecessors {
+        Ok(Predecessors {
             removed: removed.iter().map(describe).collect::<Result<_, _>>()?,
             others: others.iter().map(describe).collect::<Result<_, _>>()?,
             earlier,
-        };
-        Ok(predecessors.without_continued())
+        })
     }
 
     /// Notes the rules that a change removes from `old`, and prepares the end of the match rules among them.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use millpond_core::rules::file::parse_file;
-use millpond_core::rules::spec::GroupSpec;
+use millpond_core::rules::spec::{GroupSpec, RuleSpec};
 
 use super::client::RulesClient;
 use super::files::{LoadedGroup, RuleFilesArgs};
@@ -23,8 +23,8 @@ use crate::commands::{TenantScopedNodesArgs, pluralize};
 Nothing changes unless all files are valid. Then the groups are stored one by one, and --prune deletes last. If a request fails, the
 command stops and lists what it has not applied. It is safe to run again.
 
-A new group reads only the records that your credential may read. An updated group keeps its selector, and so does one that --prune
-renames, unless you pass --selector.
+A new group reads only the records that your credential may read. An updated group keeps its selector, and so do rules that move
+between these groups, unless you pass --selector.
 
 Exit codes: 0 success, 1 an invalid file or a failure, 2 usage error."#)]
 pub(crate) struct ApplyArgs {
@@ -95,13 +95,24 @@ struct Step {
     change: Change,
     namespace: String,
     spec: GroupSpec,
-    /// The selector of the group that this one renames.
+    /// The rules that the group has so far.
+    stored: Vec<RuleSpec>,
+    /// The selector of the group from which a new one gets its rules.
     inherited: Option<String>,
 }
 
 impl Step {
     fn name(&self) -> String {
         full_name(&[&self.namespace, &self.spec.name])
+    }
+
+    /// Returns the rules that the group gains and those that it loses.
+    fn difference(&self) -> [Vec<&RuleSpec>; 2] {
+        let wanted = if self.change == Change::Delete { &[][..] } else { &self.spec.rules };
+        [(wanted, &self.stored[..]), (&self.stored, wanted)].map(|(all, others)| {
+            let names = BTreeSet::from_iter(others.iter().map(|rule| &rule.name));
+            all.iter().filter(|rule| !names.contains(&rule.name)).collect()
+        })
     }
 
     /// Makes the change, and returns the node's warnings.
@@ -120,17 +131,17 @@ impl Step {
 fn plan(wanted: Groups, mut stored: Groups, prune: bool) -> Vec<Step> {
     let mut steps = Vec::new();
     for (key, spec) in wanted {
-        let change = match stored.remove(&key) {
-            None => Change::Create,
-            Some(old) if old == spec => Change::Keep,
-            Some(_) => Change::Update,
+        let (change, stored) = match stored.remove(&key) {
+            None => (Change::Create, Vec::new()),
+            Some(old) => (if old == spec { Change::Keep } else { Change::Update }, old.rules),
         };
-        steps.push(Step { change, namespace: key.0, spec, inherited: None });
+        steps.push(Step { change, namespace: key.0, spec, stored, inherited: None });
     }
     if prune {
         steps.extend(stored.into_iter().map(|((namespace, _), spec)| Step {
             change: Change::Delete,
             namespace,
+            stored: spec.rules.clone(),
             spec,
             inherited: None,
         }));
@@ -138,29 +149,50 @@ fn plan(wanted: Groups, mut stored: Groups, prune: bool) -> Vec<Step> {
     steps
 }
 
-/// Passes the selector of each deleted group on to a new group with a rule of the same name. Returns what to tell the user.
-fn keep_selectors(steps: &mut [Step], selectors: &BTreeMap<(String, String), String>) -> Vec<String> {
-    let (kept, deleted) = steps.split_at_mut(steps.partition_point(|step| step.change != Change::Delete));
-    let (mut created, mut warnings) =
-        (Vec::from_iter(kept.iter_mut().filter(|step| step.change == Change::Create)), Vec::new());
-    for old in deleted {
-        let Some(selector) = selectors.get(&(old.namespace.clone(), old.spec.name.clone())) else { continue };
-        let has_old_rule =
-            |new: &Step| new.spec.rules.iter().any(|rule| old.spec.rules.iter().any(|it| it.name == rule.name));
-        for new in &mut created {
-            if has_old_rule(new) && new.inherited.is_none() {
-                new.inherited = Some(selector.clone());
-                warnings.push(format!("{} replaces {}, and keeps its selector {selector}", new.name(), old.name()));
-            } else if new.inherited.as_ref() != Some(selector) {
-                warnings.push(format!(
-                    "{} does not get the selector {selector} of {}; see --selector",
-                    new.name(),
-                    old.name()
-                ));
-            }
-        }
+/// Gives each new group the selector of the groups from which its rules move. Fails if a rule would otherwise read other streams, or if it
+/// is unclear where one comes from. Returns what to tell the user.
+fn keep_selectors(steps: &mut [Step], selectors: &BTreeMap<(String, String), String>) -> Result<Vec<String>> {
+    let selector_of = |step: &Step| selectors.get(&(step.namespace.clone(), step.spec.name.clone()));
+    let mut leaving = BTreeMap::<&str, Vec<(&Step, &RuleSpec)>>::new();
+    for step in steps.iter() {
+        let [_, lost] = step.difference();
+        lost.into_iter().for_each(|rule| leaving.entry(&rule.name).or_default().push((step, rule)));
     }
-    warnings
+    let (mut inherited, mut warnings) = (Vec::new(), Vec::new());
+    for new in steps.iter() {
+        let mut origins = BTreeMap::from_iter((new.change == Change::Update).then(|| (selector_of(new), new)));
+        let [gained, _] = new.difference();
+        for rule in gained {
+            let namesakes = leaving.get(rule.name.as_str()).into_iter().flatten();
+            let difference = |(old, it): &(&Step, &RuleSpec)| (it.query != rule.query, old.namespace != new.namespace);
+            let least = namesakes.clone().map(difference).min();
+            origins
+                .extend(namesakes.filter(|it| Some(difference(it)) == least).map(|(old, _)| (selector_of(old), *old)));
+        }
+        let names = || Vec::from_iter(origins.values().map(|old| old.name())).join(" and ");
+        ensure!(
+            origins.len() <= 1,
+            "{} may have rules of {}, whose selectors differ; first apply it alone, with --selector and without --prune",
+            new.name(),
+            names()
+        );
+        let selector = origins.keys().next().copied().flatten().filter(|_| new.change == Change::Create);
+        warnings.extend(selector.map(|it| format!("{} gets rules of {}, and its selector {it}", new.name(), names())));
+        if new.change == Change::Create && origins.is_empty() {
+            let deleted = steps.iter().filter(|old| old.change == Change::Delete);
+            warnings.extend(deleted.filter_map(|old| {
+                Some(format!(
+                    "{} does not get the selector {} of {}; see --selector",
+                    new.name(),
+                    selector_of(old)?,
+                    old.name()
+                ))
+            }));
+        }
+        inherited.push(selector.cloned());
+    }
+    steps.iter_mut().zip(inherited).for_each(|(step, selector)| step.inherited = selector);
+    Ok(warnings)
 }
 
 async fn prepare(args: &ApplyArgs) -> Result<(RulesClient, Vec<Step>)> {
@@ -176,10 +208,9 @@ async fn prepare(args: &ApplyArgs) -> Result<(RulesClient, Vec<Step>)> {
         stored.extend(groups.into_iter().map(|group| ((namespace.clone(), group.spec.name.clone()), group.spec)));
     }
     let mut steps = plan(wanted, stored, args.prune);
-    if args.selector.is_none()
-        && [Change::Create, Change::Delete].iter().all(|change| steps.iter().any(|step| step.change == *change))
-    {
-        keep_selectors(&mut steps, &client.selectors().await?).iter().for_each(|warning| warn(warning));
+    let moves_rules = [0, 1].iter().all(|side| steps.iter().any(|step| !step.difference()[*side].is_empty()));
+    if args.selector.is_none() && moves_rules {
+        keep_selectors(&mut steps, &client.selectors().await?)?.iter().for_each(|warning| warn(warning));
     }
     // A listing does not show selectors.
     let kept = steps.iter_mut().filter(|step| args.selector.is_some() && step.change == Change::Keep);
@@ -233,17 +264,45 @@ pub(super) async fn delete(DeleteArgs { namespace, group, nodes }: &DeleteArgs) 
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_renamed_group_keeps_its_selector_and_another_new_one_gets_a_warning() {
-        let groups = |names: &[(&str, &str)]| -> Groups {
-            let file = |(name, rule)| format!("groups: [{{name: {name}, rules: [{{alert: {rule}, search: x}}]}}]");
+    /// Returns the selectors that the steps inherit, and the warnings. Each group has one rule, and the stored ones `a` and `b` have selectors.
+    fn moved(wanted: &[[&str; 3]], stored: &[[&str; 3]]) -> Result<(Vec<String>, Vec<String>)> {
+        let groups = |names: &[[&str; 3]]| -> Groups {
+            let file = |[name, rule, word]: [&str; 3]| {
+                format!("groups: [{{name: {name}, rules: [{{alert: {rule}, search: {word}}}]}}]")
+            };
             let specs = names.iter().flat_map(|names| parse_file(&file(*names)).unwrap()).map(|group| group.spec);
             specs.map(|spec| (("n".to_owned(), spec.name.clone()), spec)).collect()
         };
-        let mut steps = plan(groups(&[("b", "Errors"), ("c", "Other")]), groups(&[("a", "Errors")]), true);
-        let warnings = keep_selectors(&mut steps, &[(("n".to_owned(), "a".to_owned()), "{t=`a`}".to_owned())].into());
-        assert_eq!(Vec::from_iter(steps.iter().map(|step| step.inherited.as_deref())), [Some("{t=`a`}"), None, None]);
-        assert!(warnings[1].starts_with("n/c does not get"), "{warnings:?}");
+        let mut steps = plan(groups(wanted), groups(stored), true);
+        let selectors = ["a", "b"].map(|name| (("n".to_owned(), name.to_owned()), format!("t={name}")));
+        let warnings = keep_selectors(&mut steps, &selectors.into())?;
+        Ok((
+            steps.into_iter().filter_map(|step| Some(format!("{} {}", step.spec.name, step.inherited?))).collect(),
+            warnings,
+        ))
+    }
+
+    #[test]
+    fn a_renamed_group_keeps_its_selector_and_another_new_one_gets_a_warning() {
+        let (inherited, warnings) =
+            moved(&[["c", "Errors", "x"], ["d", "Other", "x"]], &[["a", "Errors", "x"]]).unwrap();
+        assert_eq!(inherited, ["c t=a"]);
+        assert!(warnings[1].starts_with("n/d does not get"), "{warnings:?}");
+    }
+
+    #[test]
+    fn a_rule_that_moves_keeps_its_selector_or_is_refused() {
+        let (stored, renamed) = (
+            [["a", "E", "x"], ["b", "E", "y"], ["all", "E", "z"]],
+            [["c", "E", "y"], ["d", "E", "x"], ["e", "E", "z"]],
+        );
+        assert_eq!(moved(&renamed, &stored).unwrap().0, ["c t=b", "d t=a"]);
+        assert_eq!(moved(&[["a", "Other", "x"], ["c", "E", "x"]], &stored[..1]).unwrap().0, ["c t=a"]);
+        let unclear = moved(&[["c", "E", "w"]], &stored[..2]);
+        let widened = moved(&[["all", "E", "x"]], &[["a", "E", "x"], ["all", "Other", "x"]]);
+        for outcome in [unclear, widened] {
+            assert!(outcome.unwrap_err().to_string().contains("whose selectors differ"));
+        }
     }
 
     #[test]
