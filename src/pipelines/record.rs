@@ -1,7 +1,7 @@
 //! A record on its way through a pipeline.
 
 use millpond_base::label::{Labels, NUMBER_MARK, SERVICE_LABEL, field_name, label_name, sent_name};
-use millpond_base::limits::LABEL_VALUE_BYTES_MAX;
+use millpond_base::limits::{LABEL_VALUE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX};
 use millpond_base::record::{Record, SharedText};
 use millpond_decode::normalize::{TextPairs, access_fields, finish_again, take_message_key};
 use millpond_decode::protocol::kafka::{SentAs, sent_as};
@@ -36,6 +36,8 @@ pub(crate) struct PipelineRecord {
     pub(crate) lacks_fields: bool,
     /// The members of the line that are fields only for the current stage.
     pub(crate) lent: TextPairs,
+    /// The indexes of the stages that have run while such members could be lent.
+    pub(crate) passed: Vec<usize>,
     pub(crate) is_redacted: bool,
     /// Set by a stage after which two fields may have the same name.
     pub(crate) has_new_names: bool,
@@ -100,6 +102,8 @@ pub(crate) struct ParseState {
     pub(crate) message: MessagePlace,
     /// Whether parsers have run on the current line, and then whether one has extracted something.
     pub(crate) has_matched: Option<bool>,
+    /// Set if they have read only the message of a document that was too large to split.
+    pub(crate) lacks_members: bool,
 }
 
 /// What the line is to a leading `| json`.
@@ -173,6 +177,7 @@ impl PipelineRecord {
             unstored_secrets: Vec::new(),
             lacks_fields: false,
             lent: Vec::new(),
+            passed: Vec::new(),
             parsed: ParseState::default(),
             message: key.map(|key| MessageName::new(key, false)),
             is_redacted: false,
@@ -185,10 +190,14 @@ impl PipelineRecord {
         self.message.as_ref().is_some_and(|name| name.key.is_empty())
     }
 
-    /// Removes the fields that were lent, unless the stage has changed them.
-    pub(crate) fn return_members(&mut self, is_kept: impl Fn(&SharedText) -> bool) {
-        let lent = std::mem::take(&mut self.lent);
-        self.record.metadata.retain(|field| !lent.contains(field) || is_kept(&field.1));
+    /// Removes the fields that were lent, unless the stage has changed them. If they `are_needed`, those stay for which there is room.
+    pub(crate) fn return_members(&mut self, are_needed: bool) {
+        for field in std::mem::take(&mut self.lent) {
+            let Record { line, metadata, .. } = &self.record;
+            let fits =
+                metadata.len() <= METADATA_FIELDS_MAX && self.record.raw_bytes() - line.len() <= METADATA_BYTES_MAX;
+            self.record.metadata.retain(|own| *own != field || are_needed && fits);
+        }
     }
 
     /// Returns the labels as they were before any query could copy a part of the line into them.

@@ -38,7 +38,8 @@ const STAGES: [&str; 16] = [
 ];
 const FILE_TOKENS: [&str; 14] =
     ["\n", "\r\n", "[[stages]]\n", "[", "]", "{", "}", "'", "\"", "'''", "\\", " | ", "match = ", "nan"];
-const LINES: [&str; 6] = [
+const LINES: [&str; 7] = [
+    r#"{"message":"{\"app\":\"\ud83d\ude00\"} status=404 zebrasecret","user":{"name":"é\u00e9"},"password":"é\/x1","note":1}"#,
     r#"{"ts":"2026-01-15T10:30:00Z","level":"warn","app":"x","user":{"name":"zebrasecret"},"password":"a\"b","n":[1,{}]}"#,
     r#"{"_entry":"to \u003cann\u0040example.com\u003e","user":"\u007aebrasecret","zebrasecret":1}"#,
     "ts=1700000000.5 user=zebrasecret status=200 password=\"two words\" pw=\u{e9}\u{e9} note=",
@@ -79,7 +80,10 @@ fn streams(mutator: &mut Mutator) -> Vec<StreamRecords> {
             mutator.mutate(&mut line, &LINE_TOKENS.map(str::as_bytes), &LINES.map(str::as_bytes));
         }
         let metadata = [("note", mutator.pick(&LINES)), ("user.name", SECRET), ("detected_level", "unknown")];
-        let metadata = metadata[mutator.below(3)..].iter().map(|(name, value)| ((*name).into(), (*value).into()));
+        // The empty name with an empty value marks a document that its sender has not split.
+        let mark = mutator.one_in(3).then_some(&("", ""));
+        let metadata =
+            metadata[mutator.below(3)..].iter().chain(mark).map(|(name, value)| ((*name).into(), (*value).into()));
         Record {
             timestamp: EPOCH - number,
             line: (*String::from_utf8_lossy(&line)).into(),

@@ -16,7 +16,6 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use millpond_base::label::{Labels, field_name};
-use millpond_base::limits::METADATA_BYTES_MAX;
 use millpond_base::record::SharedText;
 use millpond_decode::protocol::TimestampBounds;
 use serde::de::DeserializeOwned;
@@ -292,23 +291,25 @@ impl ConditionalStage {
         let read = queries.flat_map(RecordQuery::unparsed_names).chain(self.stage.fields_read());
         let missing =
             BTreeSet::from_iter(read.filter(|name| record.value_of_key(name).is_none()).map(|name| field_name(name)));
-        let present = missing.iter().filter(|name| !steps_of(earlier).any(|step| step.removes(name)));
+        let passed = || record.passed.iter().flat_map(|at| steps_of(&earlier[*at..=*at]));
+        let present = missing.iter().filter(|name| !passed().any(|step| step.removes(name)));
         record.lent = present.filter_map(|name| members.as_ref()?.field(name)).collect();
         record.record.metadata.extend_from_slice(&record.lent);
         let (mut verdict, is_matched) = (Verdict::Keep, self.matches(record, context));
         if is_matched && self.is_redaction() {
-            record.return_members(|_| false);
+            record.return_members(false);
             let members = (is_unsplit && self.follows_secrets()).then(|| members.as_ref()).flatten();
             let secrets = members.map(|it| it.secrets(|name| self.stage.redacts(name), self.stage.has_paths()));
             record.unstored_secrets = secrets.unwrap_or_default();
         }
         if is_matched {
             verdict = self.stage.apply(record, context);
+            record.passed.push(earlier.len());
         }
         // A parser would have extracted them, and a new line may lack them.
         let has_parser = is_matched && self.stage.query().is_some_and(|query| query.has_parser);
         let are_needed = has_parser || !self.is_redaction() && record.record.line != line;
-        record.return_members(|value| are_needed && value.len() <= METADATA_BYTES_MAX / 2);
+        record.return_members(are_needed);
         verdict
     }
 

@@ -81,10 +81,25 @@ impl Members {
         named.map(|(_, place)| self.text(place)).find(|text| !matches!(*text, "null" | r#""""#))
     }
 
+    fn message_place(&self) -> Option<&Range<usize>> {
+        let rank = |name: &str, place| role(name.as_bytes()).text_rank(self.text(place).starts_with('"'));
+        let ranked = self.places.iter().filter_map(|(name, place)| Some((rank(name, place)?, place)));
+        ranked.min_by_key(|(rank, _)| *rank).map(|(_, place)| place)
+    }
+
     fn message(&self) -> Option<&str> {
-        let texts = self.places.iter().map(|(name, place)| (role(name.as_bytes()), self.text(place)));
-        let ranked = texts.filter_map(|(role, text)| Some((role.text_rank(text.starts_with('"'))?, text)));
-        ranked.min_by_key(|(rank, _)| *rank).map(|(_, text)| text)
+        self.message_place().map(|place| self.text(place))
+    }
+
+    /// Returns the document with another message.
+    pub(super) fn with_message(&self, message: &str) -> Option<String> {
+        let (text, place) = (self.document.as_str(), self.message_place()?);
+        Some(format!("{}{}{}", &text[..place.start], serde_json::Value::from(message), &text[place.end..]))
+    }
+
+    /// Returns what would be the line if the document were split.
+    pub(super) fn message_text(&self) -> Option<String> {
+        Some(first_value(self.message()?)?.0)
     }
 
     /// Returns true if the document has, or may have had, a value for `label`.
@@ -114,7 +129,7 @@ impl Members {
         values.filter(|_| are_unnamed).chain(repeated).map(secret).collect()
     }
 
-    /// Returns the document with `null` for the members whose fields would be gone, had it not been too large to split. A document without
+    /// Returns the document with `null` for the members whose values would be gone, had it not been too large to split. A document without
     /// a message is the line in any size, and so stays.
     pub(super) fn without(&self, is_removed: impl Fn(&str) -> bool) -> Option<String> {
         let (text, mut output, mut at) = (self.document.as_str(), String::new(), 0);

@@ -341,10 +341,34 @@ fn stages_read_the_members_of_a_document_that_stays_whole_like_fields() {
         let template = logql("| line_format `{{.zone}} {{.message}}`");
         assert!(start.is_empty() || has(&[&logql("| json"), &template], "web paid") && has(&[&template], "paid"));
         assert!(has(&[&template], "6789"));
+        let other = "{kind='logql', match='{app=`nginx`}', query='| keep status'}";
+        assert!(has(&[other, &logql("| label_format z=zone | drop zone")], "z=web"));
+        assert!(start.is_empty() || !has(&[&logql("| label_format pin=`{{.pin | trunc 2}}`")], "6789"));
     }
     let repeated = format!(r#"{{{}"pin":"6789","order":6789}}"#, large.replace("paid", "your pin is 6789"));
     let stored = shown(&run_decoded("{kind='redact', fields=['pin']}", &repeated)).remove(0);
     assert!(stored.contains("your pin is [REDACTED]") && stored.contains(r#""order":6789"#));
+}
+
+#[test]
+fn a_parser_reads_the_message_of_a_document_that_is_too_large_to_split() {
+    let wide = String::from_iter((0..200).map(|at| format!(r#""m{at}":1,"#)));
+    let (json, redact) =
+        (r#"{\"zone\":\"web\",\"pin\":\"6789\"}"#, "kind='redact', fields=['pin'], match='| zone=`web`'");
+    for start in ["", &wide, &format!(r#""trace":"{}","#, "z".repeat(70_000))] {
+        for (message, query) in [
+            (json, "| json | zone=`web`"),
+            ("zone=web pin=6789", "| logfmt | zone=`web`"),
+            ("web 6789", "| pattern `<zone> <pin>` | zone=`web`"),
+            ("web 6789", "| pattern `<zone> <_>` | line_format `in \"{{.zone}}\"`"),
+        ] {
+            let stages =
+                format!("{{kind='logql', query='{query}'}}, {{kind='drop', match='| zone!=`web`'}}, {{{redact}}}");
+            let stored =
+                shown(&run_decoded(&stages, &format!(r#"{{{start}"host":"h7","message":"{message}"}}"#))).pop();
+            assert!(stored.is_some_and(|it| it.contains("h7") && !it.contains("6789")), "{query}");
+        }
+    }
 }
 
 #[test]
