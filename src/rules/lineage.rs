@@ -153,6 +153,13 @@ impl Predecessor {
         now.abs_diff(self.at) < nanos(limits::RULE_MOVE_WITHIN).cast_unsigned()
     }
 
+    /// Returns true for a later version of a match rule, which has notified of the records since the end of the earlier one.
+    fn has_read_on_for(&self, earlier: &Self) -> bool {
+        let (own, other) = (self.likeness, earlier.likeness);
+        self.at > earlier.at
+            && (own.name == other.name || own.query == other.query || self.ancestors.contains(&earlier.id))
+    }
+
     fn leave_to(&self, origin: &mut RuleOrigin) {
         if let (Some(own), Some(earlier)) = (&origin.offsets, &self.offsets) {
             // A shard that was added meanwhile is left out, and so read from its start.
@@ -302,9 +309,10 @@ impl StoredGroup {
                     it.likeness.query == likeness.query || !is_metric && it.likeness.alerts == likeness.alerts
                 });
                 let parents = moved.iter().copied().chain(edited);
-                // Of several match rules, the last has read on for the others.
-                let last = parents.clone().map(|it| it.at).max();
-                let continued = parents.clone().filter(|it| is_metric || Some(it.at) == last);
+                // Nothing is later than the rules that this change finds.
+                let has_gap = |it: &&Predecessor| !parents.clone().any(|later| later.has_read_on_for(it));
+                let continued = parents.clone().filter(|it| is_metric || it.at >= origin.since || has_gap(it));
+                let continued = Vec::from_iter(continued);
                 replaced.clone().filter(|_| is_metric).chain(continued).for_each(|it| it.leave_to(origin));
                 let ancestors = parents.chain(living).flat_map(|it| [&it.id].into_iter().chain(&it.ancestors));
                 origin.ancestors = ancestors.take(ANCESTORS_MAX).copied().collect();

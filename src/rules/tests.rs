@@ -712,6 +712,15 @@ fn an_edit_just_after_a_move_does_not_go_back_to_the_end_of_the_moved_rule() {
 }
 
 #[test]
+fn a_rule_that_moves_with_an_edit_reads_the_gap_although_it_displaces_an_unrelated_one() {
+    let (moved, unrelated) = (group_with(None, 1, &[("A", r#"{a="1"}"#)]), group_with(None, 2, &[("B", r#"{b="1"}"#)]));
+    let mut new = group_with(Some(&unrelated), 9, &[("A", r#"{a="2"}"#)]);
+    let (removed, earlier) = (left_by(&unrelated, 0, 9), left_by(&moved, 0, 5));
+    new.take_over(Some(&unrelated), &Predecessors { removed, others: Vec::new(), earlier });
+    assert_eq!(offset_of(&new), 5);
+}
+
+#[test]
 fn a_rule_that_only_shares_a_name_neither_reads_on_for_a_removed_one_nor_gets_its_notifications() {
     let rule = |query, now, predecessors: Predecessors| {
         let mut new = group_with(None, now, &[("Panic", query)]);

@@ -106,13 +106,19 @@ impl Step {
         full_name(&[&self.namespace, &self.spec.name])
     }
 
-    /// Returns the rules that the group gains and those that it loses.
-    fn difference(&self) -> [Vec<&RuleSpec>; 2] {
-        let wanted = if self.change == Change::Delete { &[][..] } else { &self.spec.rules };
-        [(wanted, &self.stored[..]), (&self.stored, wanted)].map(|(all, others)| {
-            let names = BTreeSet::from_iter(others.iter().map(|rule| &rule.name));
-            all.iter().filter(|rule| !names.contains(&rule.name)).collect()
-        })
+    /// Returns the rules that the group gains and those that it loses. An edited or renamed one stays.
+    fn difference(&self) -> (Vec<&RuleSpec>, Vec<&RuleSpec>) {
+        let (mut gained, mut lost) = match self.change {
+            Change::Create | Change::Update => (Vec::from_iter(&self.spec.rules), Vec::from_iter(&self.stored)),
+            Change::Delete => (Vec::new(), Vec::from_iter(&self.stored)),
+            Change::Keep => Default::default(),
+        };
+        for wanted in [(false, false), (false, true), (true, false)] {
+            gained.retain(|new| {
+                lost.iter().position(|old| differences(old, new) == wanted).map(|at| lost.remove(at)).is_none()
+            });
+        }
+        (gained, lost)
     }
 
     /// Makes the change, and returns the node's warnings.
@@ -127,8 +133,13 @@ impl Step {
     }
 }
 
-/// Deletions come last, so that a failure cannot leave a renamed group missing.
-fn plan(wanted: Groups, mut stored: Groups, prune: bool) -> Vec<Step> {
+/// Says whether two rules have different queries, and different names.
+fn differences(old: &RuleSpec, new: &RuleSpec) -> (bool, bool) {
+    (old.query != new.query, old.name != new.name)
+}
+
+/// New groups come first and deletions last, so that a failure cannot leave a moved rule missing, or a second run without its selector.
+fn plan(wanted: Groups, mut stored: Groups) -> Vec<Step> {
     let mut steps = Vec::new();
     for (key, spec) in wanted {
         let (change, stored) = match stored.remove(&key) {
@@ -137,48 +148,54 @@ fn plan(wanted: Groups, mut stored: Groups, prune: bool) -> Vec<Step> {
         };
         steps.push(Step { change, namespace: key.0, spec, stored, inherited: None });
     }
-    if prune {
-        steps.extend(stored.into_iter().map(|((namespace, _), spec)| Step {
-            change: Change::Delete,
-            namespace,
-            stored: spec.rules.clone(),
-            spec,
-            inherited: None,
-        }));
-    }
+    steps.sort_by_key(|step| step.change != Change::Create);
+    steps.extend(stored.into_iter().map(|((namespace, _), spec)| Step {
+        change: Change::Delete,
+        namespace,
+        stored: spec.rules.clone(),
+        spec,
+        inherited: None,
+    }));
     steps
 }
 
 /// Gives each new group the selector of the groups from which its rules move. Fails if a rule would otherwise read other streams, or if it
 /// is unclear where one comes from. Returns what to tell the user.
-fn keep_selectors(steps: &mut [Step], selectors: &BTreeMap<(String, String), String>) -> Result<Vec<String>> {
+fn keep_selectors(
+    steps: &mut [Step],
+    selectors: &BTreeMap<(String, String), String>,
+    prune: bool,
+) -> Result<Vec<String>> {
     let selector_of = |step: &Step| selectors.get(&(step.namespace.clone(), step.spec.name.clone()));
-    let mut leaving = BTreeMap::<&str, Vec<(&Step, &RuleSpec)>>::new();
-    for step in steps.iter() {
-        let [_, lost] = step.difference();
-        lost.into_iter().for_each(|rule| leaving.entry(&rule.name).or_default().push((step, rule)));
-    }
+    let changes = Vec::from_iter(steps.iter().map(|step| (step, step.difference())));
+    let leaving =
+        Vec::from_iter(changes.iter().flat_map(|(step, (_, lost))| lost.iter().map(move |rule| (*step, *rule))));
     let (mut inherited, mut warnings) = (Vec::new(), Vec::new());
-    for new in steps.iter() {
-        let mut origins = BTreeMap::from_iter((new.change == Change::Update).then(|| (selector_of(new), new)));
-        let [gained, _] = new.difference();
+    for (new, (gained, _)) in &changes {
+        let mut origins = BTreeMap::from_iter((new.change == Change::Update).then(|| (selector_of(new), *new)));
         for rule in gained {
-            let namesakes = leaving.get(rule.name.as_str()).into_iter().flatten();
-            let difference = |(old, it): &(&Step, &RuleSpec)| (it.query != rule.query, old.namespace != new.namespace);
-            let least = namesakes.clone().map(difference).min();
-            origins
-                .extend(namesakes.filter(|it| Some(difference(it)) == least).map(|(old, _)| (selector_of(old), *old)));
+            // Without --prune, a group that the files lack may just be in another file.
+            let is_alike = |(old, it): &&(&Step, &RuleSpec)| match differences(it, rule) {
+                (false, false) => prune || old.change != Change::Delete || new.change == Change::Create,
+                (true, true) => false,
+                _ => prune || old.change != Change::Delete,
+            };
+            let distance = |(old, it): &(&Step, &RuleSpec)| (differences(it, rule), old.namespace != new.namespace);
+            let least = leaving.iter().filter(is_alike).map(distance).min();
+            let closest = leaving.iter().filter(is_alike).filter(|it| Some(distance(it)) == least);
+            origins.extend(closest.map(|(old, _)| (selector_of(old), *old)));
         }
         let names = || Vec::from_iter(origins.values().map(|old| old.name())).join(" and ");
         ensure!(
             origins.len() <= 1,
-            "{} may have rules of {}, whose selectors differ; first apply it alone, with --selector and without --prune",
+            "{} may have rules of {}, whose selectors differ; first apply it alone without --prune, and pass --selector, or --selector '{{}}' \
+             for all streams",
             new.name(),
             names()
         );
         let selector = origins.keys().next().copied().flatten().filter(|_| new.change == Change::Create);
         warnings.extend(selector.map(|it| format!("{} gets rules of {}, and its selector {it}", new.name(), names())));
-        if new.change == Change::Create && origins.is_empty() {
+        if prune && new.change == Change::Create && origins.is_empty() {
             let deleted = steps.iter().filter(|old| old.change == Change::Delete);
             warnings.extend(deleted.filter_map(|old| {
                 Some(format!(
@@ -207,11 +224,14 @@ async fn prepare(args: &ApplyArgs) -> Result<(RulesClient, Vec<Step>)> {
             .with_context(|| format!("cannot read the stored groups of {}", full_name(&[namespace])))?;
         stored.extend(groups.into_iter().map(|group| ((namespace.clone(), group.spec.name.clone()), group.spec)));
     }
-    let mut steps = plan(wanted, stored, args.prune);
-    let moves_rules = [0, 1].iter().all(|side| steps.iter().any(|step| !step.difference()[*side].is_empty()));
-    if args.selector.is_none() && moves_rules {
-        keep_selectors(&mut steps, &client.selectors().await?)?.iter().for_each(|warning| warn(warning));
+    let mut steps = plan(wanted, stored);
+    if args.selector.is_none() && steps.iter().any(|step| !step.difference().0.is_empty()) && steps.len() > 1 {
+        let selectors = client.selectors().await?;
+        if !selectors.is_empty() {
+            keep_selectors(&mut steps, &selectors, args.prune)?.iter().for_each(|warning| warn(warning));
+        }
     }
+    steps.retain(|step| args.prune || step.change != Change::Delete);
     // A listing does not show selectors.
     let kept = steps.iter_mut().filter(|step| args.selector.is_some() && step.change == Change::Keep);
     kept.for_each(|step| step.change = Change::Update);
@@ -264,58 +284,61 @@ pub(super) async fn delete(DeleteArgs { namespace, group, nodes }: &DeleteArgs) 
 mod tests {
     use super::*;
 
-    /// Returns the selectors that the steps inherit, and the warnings. Each group has one rule, and the stored ones `a` and `b` have selectors.
-    fn moved(wanted: &[[&str; 3]], stored: &[[&str; 3]]) -> Result<(Vec<String>, Vec<String>)> {
-        let groups = |names: &[[&str; 3]]| -> Groups {
-            let file = |[name, rule, word]: [&str; 3]| {
-                format!("groups: [{{name: {name}, rules: [{{alert: {rule}, search: {word}}}]}}]")
-            };
-            let specs = names.iter().flat_map(|names| parse_file(&file(*names)).unwrap()).map(|group| group.spec);
-            specs.map(|spec| (("n".to_owned(), spec.name.clone()), spec)).collect()
-        };
-        let mut steps = plan(groups(wanted), groups(stored), true);
+    /// Returns the groups of rules that each have a group, a name and a query.
+    fn groups(rules: &[[&str; 3]]) -> Groups {
+        let mut groups = Groups::new();
+        for [group, name, query] in rules.iter().map(|rule| rule.map(str::to_owned)) {
+            let spec = GroupSpec { name: group.clone(), ..GroupSpec::default() };
+            groups.entry(("n".to_owned(), group)).or_insert(spec).rules.push(RuleSpec {
+                name,
+                query,
+                ..RuleSpec::default()
+            });
+        }
+        groups
+    }
+
+    /// Returns the selectors that the steps inherit, and the warnings. The stored groups `a` and `b` have selectors.
+    fn moved(wanted: &[[&str; 3]], stored: &[[&str; 3]], prune: bool) -> Result<(Vec<String>, Vec<String>)> {
+        let mut steps = plan(groups(wanted), groups(stored));
         let selectors = ["a", "b"].map(|name| (("n".to_owned(), name.to_owned()), format!("t={name}")));
-        let warnings = keep_selectors(&mut steps, &selectors.into())?;
-        Ok((
-            steps.into_iter().filter_map(|step| Some(format!("{} {}", step.spec.name, step.inherited?))).collect(),
-            warnings,
-        ))
+        let warnings = keep_selectors(&mut steps, &selectors.into(), prune)?;
+        let inherited = steps.into_iter().filter_map(|step| Some(format!("{} {}", step.spec.name, step.inherited?)));
+        Ok((inherited.collect(), warnings))
     }
 
     #[test]
     fn a_renamed_group_keeps_its_selector_and_another_new_one_gets_a_warning() {
-        let (inherited, warnings) =
-            moved(&[["c", "Errors", "x"], ["d", "Other", "x"]], &[["a", "Errors", "x"]]).unwrap();
+        let (wanted, stored) = ([["c", "Errors", "x"], ["d", "Other", "y"]], [["a", "Errors", "x"]]);
+        let (inherited, warnings) = moved(&wanted, &stored, true).unwrap();
         assert_eq!(inherited, ["c t=a"]);
         assert!(warnings[1].starts_with("n/d does not get"), "{warnings:?}");
+        assert_eq!(moved(&wanted, &stored, false).unwrap().0, inherited);
     }
 
     #[test]
     fn a_rule_that_moves_keeps_its_selector_or_is_refused() {
-        let (stored, renamed) = (
-            [["a", "E", "x"], ["b", "E", "y"], ["all", "E", "z"]],
-            [["c", "E", "y"], ["d", "E", "x"], ["e", "E", "z"]],
-        );
-        assert_eq!(moved(&renamed, &stored).unwrap().0, ["c t=b", "d t=a"]);
-        assert_eq!(moved(&[["a", "Other", "x"], ["c", "E", "x"]], &stored[..1]).unwrap().0, ["c t=a"]);
-        let unclear = moved(&[["c", "E", "w"]], &stored[..2]);
-        let widened = moved(&[["all", "E", "x"]], &[["a", "E", "x"], ["all", "Other", "x"]]);
+        let stored = [["a", "E", "x"], ["b", "E", "y"], ["all", "E", "z"]];
+        let renamed = [["c", "E", "y"], ["d", "E", "x"], ["e", "E", "z"]];
+        assert_eq!(moved(&renamed, &stored, true).unwrap().0, ["c t=b", "d t=a"]);
+        for name in ["E", "Renamed"] {
+            let split = moved(&[["a", "E", "x"], ["c", name, "y"]], &[["a", "E", "x"], ["a", "E", "y"]], false);
+            assert_eq!(split.unwrap().0, ["c t=a"]);
+        }
+        let edited = moved(&[["a", "E", "v"], ["b", "E", "w"], ["c", "E", "u"]], &stored[..2], true);
+        assert_eq!(edited.unwrap(), (Vec::new(), Vec::new()));
+        let unclear = moved(&[["c", "E", "w"]], &stored[..2], true);
+        let widened = moved(&[["all", "E", "x"]], &[["a", "E", "x"], ["all", "Other", "y"]], true);
         for outcome in [unclear, widened] {
             assert!(outcome.unwrap_err().to_string().contains("whose selectors differ"));
         }
     }
 
     #[test]
-    fn other_groups_are_deleted_last_and_only_with_prune() {
-        let groups = |limits: &[(&str, u32)]| -> Groups {
-            let spec = |name: &str, limit| GroupSpec { name: name.to_owned(), limit, ..GroupSpec::default() };
-            limits.iter().map(|(name, limit)| (("n".to_owned(), (*name).to_owned()), spec(name, *limit))).collect()
-        };
-        let changes = |prune| -> Vec<_> {
-            let steps = plan(groups(&[("b", 1), ("c", 2), ("d", 1)]), groups(&[("a", 1), ("c", 1), ("d", 1)]), prune);
-            steps.iter().map(|step| format!("{} {}", step.change.word(false), step.name())).collect()
-        };
-        assert_eq!(changes(true), ["created n/b", "updated n/c", "unchanged n/d", "deleted n/a"]);
-        assert_eq!(changes(false), changes(true)[..3]);
+    fn groups_are_created_first_and_deleted_last() {
+        let wanted = groups(&[["b", "E", "x"], ["c", "E", "x"], ["d", "E", "x"]]);
+        let steps = plan(wanted, groups(&[["a", "E", "x"], ["b", "E", "y"], ["c", "E", "x"]]));
+        let changes = Vec::from_iter(steps.iter().map(|step| format!("{} {}", step.change.word(false), step.name())));
+        assert_eq!(changes, ["created n/d", "updated n/b", "unchanged n/c", "deleted n/a"]);
     }
 }
