@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 pub use self::file::PipelineError;
 pub use self::pace::Pace;
 use self::record::{MessageValues, PipelineRecord};
-use self::stages::{ConditionalStage, StageContext, StreamQueries, Verdict};
+use self::stages::{ConditionalStage, StageContext, StreamQueries, Verdict, unfold};
 
 /// A tenant's pipeline in the catalogue, where its name is the tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -222,6 +222,7 @@ impl Pipeline {
             for sent in records {
                 counts.processed += 1;
                 let mut record = PipelineRecord::new(labels, sent);
+                let unfolding = unfold(&mut record);
                 queries.iter().for_each(|queries| queries.recognize(&mut record));
                 let mut failure = None;
                 let is_dropped = self.stages.iter().zip(&mut contexts).zip(1..).any(|((stage, context), number)| {
@@ -239,8 +240,9 @@ impl Pipeline {
                 }
                 counts.failed += u64::from(failure.is_some());
                 counts.first_failure = counts.first_failure.or(failure);
+                unfolding.into_iter().for_each(|unfolding| unfolding.undo_if_unchanged(&mut record));
                 record.align_respelled_labels(labels, sent, |name| self.stages.iter().any(|stage| stage.spares(name)));
-                counts.shed += u64::from(sheds && record.remove_copies(sent));
+                counts.shed += u64::from(sheds && !record.is_unfolded && record.remove_copies(sent));
                 let (labels, record) = record.finish(&mut counts, limits::LINE_BYTES_MAX);
                 output.push(labels, record)?;
             }

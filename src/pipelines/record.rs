@@ -3,7 +3,7 @@
 use millpond_base::label::{Labels, NUMBER_MARK, SERVICE_LABEL, field_name, label_name, sent_name};
 use millpond_base::limits::{LABEL_VALUE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX};
 use millpond_base::record::{Record, SharedText};
-use millpond_decode::normalize::{TextPairs, access_fields, finish_again, take_message_key};
+use millpond_decode::normalize::{RecordRepair, TextPairs, access_fields, finish_again, take_message_key};
 use millpond_decode::protocol::kafka::{SentAs, sent_as};
 
 use crate::PipelineCounts;
@@ -32,6 +32,8 @@ pub(crate) struct PipelineRecord {
     pub(crate) sent_as: MessageValues,
     /// Values in the line that the next redaction would replace if they were fields.
     pub(crate) unstored_secrets: Vec<UnstoredSecret>,
+    /// Set if the members of the line have become fields, however many. Those that do not fit return to the line at the end.
+    pub(crate) is_unfolded: bool,
     /// Set once a parser has extracted more than a record can hold.
     pub(crate) lacks_fields: bool,
     /// The members of the line that are fields only for the current stage.
@@ -102,8 +104,6 @@ pub(crate) struct ParseState {
     pub(crate) message: MessagePlace,
     /// Whether parsers have run on the current line, and then whether one has extracted something.
     pub(crate) has_matched: Option<bool>,
-    /// Set if they have read only the message of a document that was too large to split.
-    pub(crate) lacks_members: bool,
 }
 
 /// What the line is to a leading `| json`.
@@ -175,6 +175,7 @@ impl PipelineRecord {
             derived: Vec::new(),
             sent_as: MessageValues::default(),
             unstored_secrets: Vec::new(),
+            is_unfolded: false,
             lacks_fields: false,
             lent: Vec::new(),
             passed: Vec::new(),
@@ -295,7 +296,8 @@ impl PipelineRecord {
             let Record { line, metadata, .. } = &mut self.record;
             metadata.retain(|(name, value)| *name != label || !line.as_str().contains(value.as_str()));
         }
-        counts.truncated += u64::from(finish_again(&mut self.record, self.has_new_names, line_max).is_some());
+        let repair = finish_again(&mut self.record, self.has_new_names || self.is_unfolded, line_max);
+        counts.truncated += u64::from(repair.is_some_and(|it| !self.is_unfolded || it != RecordRepair::FieldsMoved));
         counts.redacted += u64::from(self.is_redacted);
         (self.labels, self.record)
     }

@@ -15,7 +15,7 @@ use jiff::tz::TimeZone;
 use millpond_base::limits::{LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX};
 use millpond_base::record::SharedText;
 use millpond_base::time::{DefaultTimeZone, TimestampDefaults};
-use millpond_decode::normalize::{RawRecord, RecordNormalizer, RecordRepair, SourceOptions, TextPairs, fit};
+use millpond_decode::normalize::{RawRecord, RecordNormalizer, RecordRepair, SourceOptions, TextPairs, fit_with_key};
 use millpond_decode::reader::{
     InputFormat, LogFileOptions, LogReader, NotTextError, RecordAtLine, SNIFFED_BYTES, TextEncoding, sniff,
 };
@@ -60,13 +60,13 @@ pub fn default_reader(now: i64) -> LogReader {
 /// label limits.
 pub(crate) fn fit_record(record: &mut RawRecord, given: &[(String, String)]) -> bool {
     let level = record.level_field();
-    let RawRecord { text, labels, fields, service, .. } = record;
+    let RawRecord { text, labels, fields, service, message_key, .. } = record;
     labels.extend(service.take().map(|service| (SharedText::from_static("service_name"), service)));
     if !labels.is_empty() {
         fit_labels(labels, fields, given);
     }
     fields.extend(level);
-    fit(text, fields) == Some(RecordRepair::Truncated)
+    fit_with_key(text, fields, message_key) == Some(RecordRepair::Truncated)
 }
 
 fn fit_labels(labels: &mut TextPairs, fields: &mut TextPairs, given: &[(String, String)]) {

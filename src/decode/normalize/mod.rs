@@ -37,7 +37,7 @@ pub(crate) use self::level::{
     split_priority, without_colors_at_start,
 };
 pub(crate) use self::message_key::attach_message_key;
-pub use self::message_key::take_message_key;
+pub use self::message_key::{fit_with_key, take_message_key, unfolded_key};
 pub(crate) use self::names::HEADER_PREFIX;
 pub use self::repair::{ORIGINAL_TIMESTAMP, RecordRepair, TRUNCATED, fit};
 pub(crate) use self::time::in_likely_unit;

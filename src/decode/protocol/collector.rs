@@ -14,7 +14,7 @@ use super::{
     BodyPosition, DecodeOptions, DecodedRequest, ProtocolError, RecordRejection, RecordWithDedupKey, RejectionReason,
     TimestampBounds,
 };
-use crate::normalize::{RawRecord, RecordNormalizer, RecordRepair, SourceOptions, attach_message_key, fit};
+use crate::normalize::{RawRecord, RecordNormalizer, RecordRepair, SourceOptions, attach_message_key, fit_with_key};
 
 /// Normalizes, repairs and validates the records of one request body, and groups them into streams.
 pub(super) struct RecordCollector<'a> {
@@ -106,12 +106,13 @@ impl<'a> RecordCollector<'a> {
             }
         };
         let level = raw.level_field();
-        let RawRecord { time, repair, mut text, mut fields, message_key, .. } = raw;
+        let RawRecord { time, repair, mut text, mut fields, mut message_key, .. } = raw;
         fields.extend(level);
         let mut stamp = SentTimestamp::of(time);
         fields.extend(self.validator.replace_unusable_timestamp(&mut stamp));
         let of_time = (time == ParsedTime::Invalid).then_some(RecordRepair::InvalidTimestamp);
-        for repair in [repair, of_time, fit(&mut text, &mut fields)].into_iter().flatten() {
+        let of_size = fit_with_key(&mut text, &mut fields, &mut message_key);
+        for repair in [repair, of_time, of_size].into_iter().flatten() {
             self.validator.repaired(repair);
         }
         Ok(self.validator.validate_record(at, stamp, text, MetadataBuilder::of(fields))?.map(|mut record| {

@@ -12,8 +12,7 @@ use serde::Deserialize;
 
 use super::labels::is_valid_label;
 use super::query::{Passes, RecordQuery, UNKNOWN};
-use super::steps::{QueryRun, Step, StepKind};
-use super::unsplit::Members;
+use super::steps::QueryRun;
 use super::{Stage, StageContext, Verdict};
 use crate::record::{LineKind, ParseState, PipelineRecord, is_slice_of};
 
@@ -50,7 +49,7 @@ impl Stage for LogQlStage {
         record.record.metadata.truncate(sent);
         let derived = record.derived_fields();
         let read = |run: &mut QueryRun<'_>, passes| {
-            let QueryRun { output, state, copied, removed, loses_line, formats_member, .. } = run;
+            let QueryRun { output, state, copied, removed, loses_line, .. } = run;
             // The template may have been meant to mask the line.
             if output.is_too_slow {
                 context.pace.stop();
@@ -59,8 +58,6 @@ impl Stage for LogQlStage {
             let is_unchanged = std::ptr::eq(output.line.as_bytes(), record.record.line.as_bytes());
             // A record that a filter has stopped only gains the fields that were extracted before.
             let line = (!is_unchanged && passes != Passes::No).then(|| share(&record.record.line, &output.line));
-            let in_document = |line: &SharedText| Members::of_unsplit(record)?.with_message(line.as_str());
-            let line = line.map(|line| formats_member.then(|| in_document(&line)).flatten().map_or(line, Into::into));
             let failure = match output.fields.error() {
                 Some(error) if error == PipelineErrorKind::Json.as_str() => Some("the line is not a JSON object"),
                 Some(_) => Some("a parser, comparison or template set __error__"),
@@ -68,15 +65,14 @@ impl Stage for LogQlStage {
                 None if *loses_line => Some("a template lacks the values of the line"),
                 None => (!is_complete).then_some("the extracted fields do not all fit in a record"),
             };
-            let is_document = line.is_none() || *formats_member;
-            let notes = (*state, take(copied), take(removed), is_complete, is_document);
+            let notes = (*state, take(copied), take(removed), is_complete);
             (line, metadata, labels(&record.labels, &output.fields), failure, notes)
         };
         let Some((line, metadata, labels, failure, notes)) = self.0.run(record, record.parsed, context.keeps_all, read)
         else {
             return Verdict::Drop;
         };
-        let (state, mut copied, removed, is_complete, is_document) = notes;
+        let (state, mut copied, removed, is_complete) = notes;
         record.lacks_fields |= !is_complete;
         record.parsed = state;
         record.copied.append(&mut copied);
@@ -90,9 +86,6 @@ impl Stage for LogQlStage {
         let is_rewritten = line.is_some();
         if let Some(line) = line {
             record.record.line = line;
-        }
-        if is_document {
-            self.discard_members(record);
         }
         if !record.derived.is_empty() {
             self.restore_derived(record, derived, is_rewritten);
@@ -132,21 +125,6 @@ impl LogQlStage {
         let is_distinct = fields[sent..].windows(2).all(|pair| pair[0].0 != pair[1].0);
         fields.extract_if(sent.., |(_, value)| value.is_empty()).for_each(drop);
         is_distinct.then_some(())
-    }
-
-    /// Takes the members out of a whole document that the query has removed, or whose fields it has given another value, as a mask does.
-    fn discard_members(&self, record: &mut PipelineRecord) {
-        let may_discard = |step: &Step| matches!(step.kind, StepKind::Drop | StepKind::Keep | StepKind::LabelFormat);
-        let members = self.0.steps.iter().any(may_discard).then(|| Members::of_unsplit(record)).flatten();
-        let Some(members) = members else { return };
-        let is_changed = |label: &str| {
-            record.value(label).zip(members.field(label)).is_some_and(|(new, (_, old))| new != old.as_str())
-        };
-        let is_discarded =
-            |label: &str| self.0.steps.iter().any(|step| step.removes(label) || step.sets(label) && is_changed(label));
-        if let Some(line) = members.without(is_discarded) {
-            record.record.line = line.into();
-        }
     }
 
     /// Restores the fields of an access log that the query has left alone, and makes them follow a new line.
@@ -248,8 +226,8 @@ fn fields(
     let (remaining, mut is_complete) = (fields.len(), true);
     for (name, value) in output.with_origin(LabelOrigin::Parsed).filter(is_new) {
         let size = name.len() + value.len();
-        if fields.len() >= METADATA_FIELDS_MAX || name.len() > LABEL_NAME_BYTES_MAX || bytes + size > METADATA_BYTES_MAX
-        {
+        let is_full = fields.len() >= METADATA_FIELDS_MAX || bytes + size > METADATA_BYTES_MAX;
+        if is_full && !input.is_unfolded || name.len() > LABEL_NAME_BYTES_MAX {
             is_complete = false;
             continue;
         }

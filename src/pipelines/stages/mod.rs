@@ -25,6 +25,7 @@ use self::query::{Passes, RecordQuery, UNKNOWN};
 pub(crate) use self::split::StreamQueries;
 use self::steps::{Step, StepKind};
 use self::unsplit::Members;
+pub(crate) use self::unsplit::unfold;
 use crate::Pace;
 use crate::record::{JsonOutcome, LineKind, ParseState, PipelineRecord, UnstoredSecret, is_named};
 
@@ -298,9 +299,8 @@ impl ConditionalStage {
         let (mut verdict, is_matched) = (Verdict::Keep, self.matches(record, context));
         if is_matched && self.is_redaction() {
             record.return_members(false);
-            let members = (is_unsplit && self.follows_secrets()).then(|| members.as_ref()).flatten();
-            let secrets = members.map(|it| it.secrets(|name| self.stage.redacts(name), self.stage.has_paths()));
-            record.unstored_secrets = secrets.unwrap_or_default();
+            let members = (is_unsplit && self.stage.has_paths()).then(|| members.as_ref()).flatten();
+            record.unstored_secrets = members.map(|it| it.secrets(|name| self.stage.redacts(name))).unwrap_or_default();
         }
         if is_matched {
             verdict = self.stage.apply(record, context);
@@ -338,7 +338,7 @@ impl ConditionalStage {
     ) {
         let is_parsed = || steps_of(earlier).any(|it| it.is_json);
         let members = (self.stage.has_paths() && is_parsed()).then(|| Members::of(&message.record.line)).flatten();
-        let of_paths = members.into_iter().flat_map(|it| it.secrets(|name| self.stage.redacts(name), true));
+        let of_paths = members.into_iter().flat_map(|it| it.secrets(|name| self.stage.redacts(name)));
         let versions = copy.into_iter().flat_map(|copy| copy.earlier.iter().chain([&copy.record]));
         let parsed =
             versions.flat_map(|version| &version.metadata).filter(|(name, _)| self.stage.redacts(name.as_str()));

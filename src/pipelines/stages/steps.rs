@@ -9,7 +9,6 @@ use millpond_query::QueryError;
 use millpond_query::ast::{DropKeepSelector, LabelAssignmentValue, PipelineStage};
 use millpond_query::pipeline::{
     ERROR, ERROR_DETAILS, LabelOrigin, LogPipeline, PipelineErrorKind, PipelineInput, ProcessedRecord, formatted_names,
-    writes_line,
 };
 use serde::de::IgnoredAny;
 
@@ -46,7 +45,6 @@ pub(super) struct Step {
     /// Whether the targets differ from the names.
     pub(super) renames: bool,
     pub(super) is_json: bool,
-    keeps_line: bool,
     /// The new names that `label_format` gives to existing labels.
     aliases: Vec<String>,
     /// The expression, if it gives names to parts of a line that does not name them.
@@ -101,17 +99,7 @@ impl Step {
         } else {
             None
         };
-        Ok(Self {
-            kind,
-            pipeline,
-            renames: names != targets,
-            names,
-            targets,
-            is_json,
-            keeps_line: !writes_line(stage),
-            aliases,
-            captures,
-        })
+        Ok(Self { kind, pipeline, renames: names != targets, names, targets, is_json, aliases, captures })
     }
 
     pub(super) fn is_parser(&self) -> bool {
@@ -162,8 +150,6 @@ pub(super) struct QueryRun<'a> {
     pub(super) is_split: bool,
     /// Set if a template was skipped, because it lacked the values of the line.
     pub(super) loses_line: bool,
-    /// Set if the new line replaces only the message of a whole document, whose other members are in no field.
-    pub(super) formats_member: bool,
     /// Set if a filter has different results for two readings of a split record, or lacks a value that the line may have.
     pub(super) is_ambiguous: bool,
     /// The label and the value of the message, once `| json` has extracted it.
@@ -182,7 +168,6 @@ impl<'a> QueryRun<'a> {
             has_captures: false,
             is_split: false,
             loses_line: false,
-            formats_member: false,
             is_ambiguous: false,
             message: None,
         };
@@ -212,7 +197,6 @@ impl<'a> QueryRun<'a> {
                 return true;
             }
             self.state.has_matched = None;
-            self.formats_member |= std::mem::take(&mut self.state.lacks_members);
             if self.state.line.is_message() {
                 self.state.line = LineKind::Formatted;
             }
@@ -314,11 +298,7 @@ impl<'a> QueryRun<'a> {
             if self.state.json == JsonOutcome::Failed {
                 self.state.json = JsonOutcome::Complete;
             }
-            let is_sent = step.keeps_line && std::ptr::eq(&*self.output.line, self.input.line);
-            match is_sent.then(|| Members::of_unsplit(self.record)?.message_text()).flatten() {
-                Some(message) => self.parse_member(step, message),
-                None => self.parse_line(step),
-            }
+            self.parse_line(step)
         };
         self.state.has_matched = Some(has_matched || self.state.has_matched == Some(true));
         for (key, label) in step.names.iter().zip(&step.targets).filter(|(key, label)| key != label) {
@@ -336,24 +316,6 @@ impl<'a> QueryRun<'a> {
             self.copied.extend(parts.map(|(_, value)| (own.key.clone(), value.into())));
         }
         self.output.fields.with_origin(LabelOrigin::Parsed).filter(is_value).nth(before).is_some()
-    }
-
-    /// Like [`Self::parse_line`], for the message of a document that was too large to split. `| json` reads the other members too.
-    fn parse_member(&mut self, step: &'a Step, message: String) -> bool {
-        let mut inner = ProcessedRecord::new(&self.input, Spelling::Unicode);
-        let mut has_matched = step.is_json && self.parse_line(step);
-        self.state.lacks_members = !step.is_json && (self.state.lacks_members || self.state.has_matched.is_none());
-        if !step.is_json || is_document(&message) {
-            inner.line = message.into();
-            step.pipeline.process(self.input.timestamp, &mut inner);
-        }
-        for (name, value) in inner.fields.with_origin(LabelOrigin::Parsed).filter(|(name, _)| !name.starts_with("__")) {
-            if !value.is_empty() && self.value(name).is_none() {
-                self.output.fields.set(name.to_owned(), value.to_owned(), LabelOrigin::Parsed);
-                has_matched = true;
-            }
-        }
-        has_matched
     }
 
     /// Like [`Self::parse_line`], for a leading `| json` on a record whose members may be in its fields.

@@ -1,24 +1,69 @@
 //! The members of a document that is still in the line, because it was too large to split, had no message, or is a raw Kafka message.
 
-use std::cell::LazyCell;
+use std::mem::replace;
 use std::ops::Range;
 
 use millpond_base::label::field_name;
-use millpond_base::limits::{LABEL_NAME_BYTES_MAX, REDACTION_SEARCHED_SECRETS_MAX};
-use millpond_base::record::SharedText;
-use millpond_decode::normalize::{MemberRole, role};
+use millpond_base::limits::{DOCUMENT_MEMBERS_MAX, LABEL_NAME_BYTES_MAX};
+use millpond_base::record::{Record, SharedText};
+use millpond_decode::normalize::{TextPairs, role, unfolded_key};
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use super::redact::distinct_words;
 use super::split::is_document;
-use crate::record::{PipelineRecord, UnstoredSecret};
+use crate::record::{MessageName, PipelineRecord, UnstoredSecret};
+
+/// A record before and after [`unfold`].
+pub(crate) struct Unfolding {
+    folded: Record,
+    unfolded: Record,
+}
+
+/// Splits a document that has a message whatever its size, so that all stages treat it like a small one.
+pub(crate) fn unfold(input: &mut PipelineRecord) -> Option<Unfolding> {
+    let key = input.message.as_ref()?.key.clone();
+    let earlier = unfolded_key(key.as_str());
+    // If a folded record cannot be read, it is a whole document like any other.
+    input.message = Some(MessageName::new(if earlier.is_some() { SharedText::default() } else { key.clone() }, false));
+    let members = Members::of_unsplit(input).filter(|it| !it.is_partial && it.places.len() < DOCUMENT_MEMBERS_MAX)?;
+    let at = members.message()?;
+    let field = |(name, place): &(String, Range<usize>)| Some((name.as_str().into(), decoded(members.text(place))?));
+    let mut fields: TextPairs = members.places.iter().map(field).collect::<Option<_>>()?;
+    let (name, line) = fields.remove(at);
+    fields.retain(|(name, value)| {
+        !value.is_empty() && input.labels.get(&field_name(name.as_str())) != Some(value.as_str())
+    });
+    let key = earlier.map_or(Some(name), |key| (!key.is_empty()).then(|| key.into()));
+    (input.message, input.is_unfolded) = (key.map(|key| MessageName::new(key, false)), true);
+    let metadata = [&input.record.metadata[..], &fields].concat();
+    let unfolded = Record { timestamp: input.record.timestamp, line, metadata };
+    Some(Unfolding { folded: replace(&mut input.record, unfolded.clone()), unfolded })
+}
+
+impl Unfolding {
+    /// Keeps a document as it was sent, unless a stage has changed it or asked for its fields.
+    pub(crate) fn undo_if_unchanged(self, output: &mut PipelineRecord) {
+        let Record { line, metadata, .. } = &mut output.record;
+        if output.parsed.has_matched.is_none() && *line == self.unfolded.line && *metadata == self.unfolded.metadata {
+            (*line, *metadata, output.is_unfolded) = (self.folded.line, self.folded.metadata, false);
+        }
+    }
+}
 
 pub(super) struct Members {
     document: SharedText,
     /// The name with dots that each would have as a field, and the place of its value.
     places: Vec<(String, Range<usize>)>,
-    /// Set if the document is cut or damaged, so that it may have had others.
+    /// Set if the document may have others, because it is cut or damaged, or their names are too long.
     is_partial: bool,
+}
+
+/// Returns the value of a field, given its JSON text.
+fn decoded(text: &str) -> Option<SharedText> {
+    match text {
+        "null" => Some(SharedText::default()),
+        _ if text.starts_with('"') => Some(first_value::<String>(text)?.0.into()),
+        _ => Some(text.into()),
+    }
 }
 
 /// Returns the JSON value that starts the text, and its length.
@@ -41,9 +86,10 @@ impl Members {
         })
     }
 
-    /// Returns `None` if the document does not end properly.
+    /// Returns `None` if it has not found all.
     fn scan(text: &str, places: &mut Vec<(String, Range<usize>)>) -> Option<()> {
         let (mut rest, mut path, mut parents) = (text.trim_start().strip_prefix('{')?, String::new(), vec![0]);
+        let mut is_complete = true;
         while let Some(&parent) = parents.last() {
             rest = rest.trim_start_matches([',', ' ', '\t', '\r', '\n']);
             if let Some(after) = rest.strip_prefix('}') {
@@ -55,7 +101,7 @@ impl Members {
             rest = rest[length..].trim_start().strip_prefix(':')?.trim_start();
             path.truncate(parent);
             path.push_str(&key);
-            if let Some(inner) = rest.strip_prefix('{') {
+            if let Some(inner) = rest.strip_prefix('{').filter(|inner| !inner.trim_start().starts_with('}')) {
                 rest = inner;
                 path.push('.');
                 parents.push(path.len());
@@ -65,10 +111,12 @@ impl Members {
             let length = first_value::<IgnoredAny>(rest).map_or(rest.len(), |(_, length)| length);
             let start = text.len() - rest.len();
             // No field has a longer name, and a path is copied for each member.
-            places.extend((path.len() <= LABEL_NAME_BYTES_MAX).then(|| (path.clone(), start..start + length)));
+            let has_name = (1..=LABEL_NAME_BYTES_MAX).contains(&path.len());
+            places.extend(has_name.then(|| (path.clone(), start..start + length)));
+            is_complete &= has_name;
             rest = &rest[length..];
         }
-        Some(())
+        is_complete.then_some(())
     }
 
     fn text(&self, place: &Range<usize>) -> &str {
@@ -81,25 +129,13 @@ impl Members {
         named.map(|(_, place)| self.text(place)).find(|text| !matches!(*text, "null" | r#""""#))
     }
 
-    fn message_place(&self) -> Option<&Range<usize>> {
-        let rank = |name: &str, place| role(name.as_bytes()).text_rank(self.text(place).starts_with('"'));
-        let ranked = self.places.iter().filter_map(|(name, place)| Some((rank(name, place)?, place)));
-        ranked.min_by_key(|(rank, _)| *rank).map(|(_, place)| place)
-    }
-
-    fn message(&self) -> Option<&str> {
-        self.message_place().map(|place| self.text(place))
-    }
-
-    /// Returns the document with another message.
-    pub(super) fn with_message(&self, message: &str) -> Option<String> {
-        let (text, place) = (self.document.as_str(), self.message_place()?);
-        Some(format!("{}{}{}", &text[..place.start], serde_json::Value::from(message), &text[place.end..]))
-    }
-
-    /// Returns what would be the line if the document were split.
-    pub(super) fn message_text(&self) -> Option<String> {
-        Some(first_value(self.message()?)?.0)
+    /// Returns the index of the member that becomes the line of a smaller document.
+    fn message(&self) -> Option<usize> {
+        let rank = |(name, place): &(String, Range<usize>)| {
+            let text = self.text(place);
+            Some((text == r#""""#, role(name.as_bytes()).text_rank(text.starts_with('"')).filter(|_| text != "null")?))
+        };
+        self.places.iter().enumerate().filter_map(|(at, member)| Some((rank(member)?, at))).min().map(|(_, at)| at)
     }
 
     /// Returns true if the document has, or may have had, a value for `label`.
@@ -109,39 +145,15 @@ impl Members {
 
     /// Returns the field that `| json` would extract as `label`.
     pub(super) fn field(&self, label: &str) -> Option<(SharedText, SharedText)> {
-        let text = self.value(label)?;
-        let value = if text.starts_with('"') { first_value::<String>(text)?.0.into() } else { text.into() };
-        Some((label.into(), value))
+        Some((label.into(), decoded(self.value(label)?)?))
     }
 
-    /// Returns the places where the message repeats a secret member, and with `are_unnamed` those members themselves.
-    pub(super) fn secrets(&self, is_secret: impl Fn(&str) -> bool, are_unnamed: bool) -> Vec<UnstoredSecret> {
-        let values = self.places.iter().filter(|(name, _)| is_secret(name)).map(|(_, place)| self.text(place));
-        let values =
-            values.map(|text| text.strip_prefix('"').map_or(text, |rest| rest.strip_suffix('"').unwrap_or(rest)));
-        let message = LazyCell::new(|| self.message().unwrap_or_default());
-        let repeated = values.clone().take(REDACTION_SEARCHED_SECRETS_MAX).flat_map(|value| {
-            let message = *message;
-            distinct_words(message.as_bytes(), value.as_bytes()).map(move |span| &message[span])
-        });
-        let secret =
-            |text| UnstoredSecret { value: SharedText::within(self.document.buffer(), text), is_captured: false };
-        values.filter(|_| are_unnamed).chain(repeated).map(secret).collect()
-    }
-
-    /// Returns the document with `null` for the members whose values would be gone, had it not been too large to split. A document without
-    /// a message is the line in any size, and so stays.
-    pub(super) fn without(&self, is_removed: impl Fn(&str) -> bool) -> Option<String> {
-        let (text, mut output, mut at) = (self.document.as_str(), String::new(), 0);
-        self.message()?;
-        for (name, place) in &self.places {
-            let is_inside_message =
-                name.split_once('.').is_some_and(|(outer, _)| role(outer.as_bytes()).text_rank(false).is_some());
-            if role(name.as_bytes()) == MemberRole::Other && !is_inside_message && is_removed(&field_name(name)) {
-                output.extend([&text[at..place.start], "null"]);
-                at = place.end;
-            }
-        }
-        (at > 0).then(|| output + &text[at..])
+    /// Returns the secret members as slices of the document, so a string keeps its escapes.
+    pub(super) fn secrets(&self, is_secret: impl Fn(&str) -> bool) -> Vec<UnstoredSecret> {
+        let secret = |text: &str| {
+            let text = text.strip_prefix('"').map_or(text, |rest| rest.strip_suffix('"').unwrap_or(rest));
+            UnstoredSecret { value: SharedText::within(self.document.buffer(), text), is_captured: false }
+        };
+        self.places.iter().filter(|(name, _)| is_secret(name)).map(|(_, place)| secret(self.text(place))).collect()
     }
 }

@@ -329,7 +329,7 @@ fn stages_read_the_members_of_a_document_that_stays_whole_like_fields() {
             let document = format!(r#"{{{start}"pin":"6789","zone":"web"}}"#);
             shown(&run_decoded(&stages.join(","), &document)).pop()
         };
-        let has = |stages: &[&str], text| stored(stages).unwrap().contains(text);
+        let has = |stages: &[&str], text| stored(stages).unwrap().replace(r#"":""#, "=").contains(text);
         assert!(has(&["{kind='drop', match='| zone!=`web`'}"], "web"));
         assert_eq!(stored(&["{kind='drop', match='| zone=`web`'}"]), None);
         assert!(has(&[&logql("| label_format z=zone"), &logql("| z=`web`")], "z=web"));
@@ -347,7 +347,7 @@ fn stages_read_the_members_of_a_document_that_stays_whole_like_fields() {
     }
     let repeated = format!(r#"{{{}"pin":"6789","order":6789}}"#, large.replace("paid", "your pin is 6789"));
     let stored = shown(&run_decoded("{kind='redact', fields=['pin']}", &repeated)).remove(0);
-    assert!(stored.contains("your pin is [REDACTED]") && stored.contains(r#""order":6789"#));
+    assert!(stored.contains("your pin is [REDACTED]") && stored.contains("order=6789"));
 }
 
 #[test]
@@ -368,6 +368,44 @@ fn a_parser_reads_the_message_of_a_document_that_is_too_large_to_split() {
                 shown(&run_decoded(&stages, &format!(r#"{{{start}"host":"h7","message":"{message}"}}"#))).pop();
             assert!(stored.is_some_and(|it| it.contains("h7") && !it.contains("6789")), "{query}");
         }
+    }
+}
+
+#[test]
+fn a_record_with_more_than_its_fields_can_hold_passes_the_stages_like_a_small_one() {
+    let wide = Vec::from_iter((0..400).map(|at| (format!("m{at}"), "1".to_owned())));
+    let large = [("trace".to_owned(), "z".repeat(70_000))];
+    let stored = |stages: &str, extra: &[(String, String)], is_otlp: bool| {
+        let message = r#"{"message":"paid","note":"a\n123-45","pin":"6789"}"#;
+        let pairs = extra.iter().map(|(name, value)| (name.as_str(), value.as_str())).chain([("last", "health")]);
+        let (format, body) = if is_otlp {
+            let attributes = pairs.map(|(key, value)| serde_json::json!({"key": key, "value": {"stringValue": value}}));
+            let record =
+                serde_json::json!({"body": {"stringValue": message}, "attributes": Vec::from_iter(attributes)});
+            (
+                RequestBodyFormat::OtlpJson,
+                serde_json::json!({"resourceLogs": [{"scopeLogs": [{"logRecords": [record]}]}]}),
+            )
+        } else {
+            (RequestBodyFormat::JsonLines, pairs.chain([("log", message)]).collect())
+        };
+        let options = DecodeOptions { keeps_message_keys: true, ..DecodeOptions::default() };
+        let sent = decode(format, &body.to_string().into(), &BOUNDS, &options).unwrap().streams;
+        let output = pipeline(stages).run(&sent, &BOUNDS, RunOptions { may_be_split: true, sheds: false }).unwrap();
+        assert_eq!((output.1.first_failure, output.1.truncated), (None, 0), "{stages} {is_otlp} {}", extra.len());
+        (shown(&output).pop().unwrap_or_default(), only_line(&output) == Some(sent[0].records[0].line.as_str()))
+    };
+    for (extra, is_otlp) in [&[][..], &wide, &large].into_iter().flat_map(|extra| [(extra, false), (extra, true)]) {
+        for (stages, gone) in [
+            ("{kind='logql', query='|~ `^.\"message` | last=`health` | json | pin=6789'}", "none"),
+            ("{kind='logql', query='| json | drop pin | line_format `{{.note}}`'}", "6789"),
+            (r"{kind='redact', patterns=['\b\d{3}-\d\d'], match='| last=`health`'}", "123-45"),
+        ] {
+            let (stored, _) = stored(stages, extra, is_otlp);
+            assert!(stored.contains("health") && !stored.contains(gone), "{stages} {is_otlp} {}", extra.len());
+            assert!(extra.iter().step_by(57).all(|(name, value)| stored.contains(name) && stored.contains(value)));
+        }
+        assert!(stored("{kind='redact', fields=['password']}", extra, is_otlp).1);
     }
 }
 

@@ -261,11 +261,6 @@ fn repetitions<'t>(text: &'t [u8], secret: &'t [u8]) -> impl Iterator<Item = Ran
     occurrences(text, secret).filter(|span| is_word(text, span) || is_unique(secret))
 }
 
-/// Like [`repetitions`], unless the secret is so short or so common that it may recur by chance.
-pub(super) fn distinct_words<'t>(text: &'t [u8], secret: &'t [u8]) -> impl Iterator<Item = Range<usize>> + 't {
-    copies::is_distinct(secret).then(|| repetitions(text, secret)).into_iter().flatten()
-}
-
 /// A short part of a number or an address with points is not a word.
 fn is_word(text: &[u8], span: &Range<usize>) -> bool {
     let is_digit = |at: usize| text.get(at).is_some_and(u8::is_ascii_digit);
@@ -322,6 +317,9 @@ impl RedactStage {
         find(text, spans);
         if !self.patterns.is_empty() && has_json_character(text) {
             find_in_translation(text, spans, json_character, find);
+        }
+        if !self.patterns.is_empty() && memchr::memchr(b'\\', text).is_some() {
+            find_in_strings(text, spans, &find);
         }
         self.keys.iter().for_each(|keys| keys.find(text, spans));
     }

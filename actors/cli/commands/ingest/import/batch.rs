@@ -7,7 +7,7 @@ use bytes::Bytes;
 use millpond_client::http::{self, PushStreamEncoder};
 use millpond_core::label::{Labels, SERVICE_LABEL, is_label_name};
 use millpond_core::limits::{BATCH_RAW_BYTES_MAX, LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, STREAM_TTL};
-use millpond_core::normalize::{RecordRepair, fit};
+use millpond_core::normalize::{RecordRepair, fit_with_key};
 use millpond_core::record::{Record, SharedText};
 use serde::{Deserialize, Serialize};
 
@@ -82,7 +82,7 @@ impl BatchBuilder {
 
     pub(super) fn fit(
         &self,
-        SourceRecord { mut labels, mut record, message_key, is_truncated, .. }: SourceRecord,
+        SourceRecord { mut labels, mut record, mut message_key, is_truncated, .. }: SourceRecord,
     ) -> FittedRecord {
         let is_valid = |(name, value): &(&str, &str)| {
             is_label_name(name) && name.len() <= LABEL_NAME_BYTES_MAX && value.len() <= LABEL_VALUE_BYTES_MAX
@@ -105,7 +105,7 @@ impl BatchBuilder {
         }
         let moved_labels: Vec<String> =
             record.metadata.iter().skip(fields).map(|(name, _)| name.as_str().to_owned()).collect();
-        let repair = fit(&mut record.line, &mut record.metadata);
+        let repair = fit_with_key(&mut record.line, &mut record.metadata, &mut message_key);
         FittedRecord {
             labels,
             record,
