@@ -222,7 +222,7 @@ impl Pipeline {
             for sent in records {
                 counts.processed += 1;
                 let mut record = PipelineRecord::new(labels, sent);
-                let unfolding = unfold(&mut record);
+                let unfolded = unfold(&mut record);
                 queries.iter().for_each(|queries| queries.recognize(&mut record));
                 let mut failure = None;
                 let is_dropped = self.stages.iter().zip(&mut contexts).zip(1..).any(|((stage, context), number)| {
@@ -238,9 +238,9 @@ impl Pipeline {
                     counts.dropped += 1;
                     continue;
                 }
-                counts.failed += u64::from(failure.is_some());
+                let is_complete = unfolded.is_none_or(|unfolded| unfolded.fold(&mut record));
+                counts.failed += u64::from(failure.is_some() || !is_complete);
                 counts.first_failure = counts.first_failure.or(failure);
-                unfolding.into_iter().for_each(|unfolding| unfolding.undo_if_unchanged(&mut record));
                 record.align_respelled_labels(labels, sent, |name| self.stages.iter().any(|stage| stage.spares(name)));
                 counts.shed += u64::from(sheds && !record.is_unfolded && record.remove_copies(sent));
                 let (labels, record) = record.finish(&mut counts, limits::LINE_BYTES_MAX);

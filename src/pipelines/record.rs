@@ -296,7 +296,7 @@ impl PipelineRecord {
             let Record { line, metadata, .. } = &mut self.record;
             metadata.retain(|(name, value)| *name != label || !line.as_str().contains(value.as_str()));
         }
-        let repair = finish_again(&mut self.record, self.has_new_names || self.is_unfolded, line_max);
+        let repair = finish_again(&mut self.record, self.has_new_names, line_max);
         counts.truncated += u64::from(repair.is_some_and(|it| !self.is_unfolded || it != RecordRepair::FieldsMoved));
         counts.redacted += u64::from(self.is_redacted);
         (self.labels, self.record)

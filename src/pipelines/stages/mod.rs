@@ -10,6 +10,7 @@ mod sample;
 mod split;
 mod steps;
 mod time;
+mod unfold;
 mod unsplit;
 
 use std::cell::LazyCell;
@@ -24,8 +25,8 @@ use toml::{Table, Value};
 use self::query::{Passes, RecordQuery, UNKNOWN};
 pub(crate) use self::split::StreamQueries;
 use self::steps::{Step, StepKind};
+pub(crate) use self::unfold::unfold;
 use self::unsplit::Members;
-pub(crate) use self::unsplit::unfold;
 use crate::Pace;
 use crate::record::{JsonOutcome, LineKind, ParseState, PipelineRecord, UnstoredSecret, is_named};
 

@@ -1,64 +1,26 @@
 //! The members of a document that is still in the line, because it was too large to split, had no message, or is a raw Kafka message.
 
-use std::mem::replace;
 use std::ops::Range;
 
 use millpond_base::label::field_name;
-use millpond_base::limits::{DOCUMENT_MEMBERS_MAX, LABEL_NAME_BYTES_MAX};
-use millpond_base::record::{Record, SharedText};
-use millpond_decode::normalize::{TextPairs, role, unfolded_key};
+use millpond_base::limits::LABEL_NAME_BYTES_MAX;
+use millpond_base::record::SharedText;
+use millpond_decode::normalize::role;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::split::is_document;
-use crate::record::{MessageName, PipelineRecord, UnstoredSecret};
-
-/// A record before and after [`unfold`].
-pub(crate) struct Unfolding {
-    folded: Record,
-    unfolded: Record,
-}
-
-/// Splits a document that has a message whatever its size, so that all stages treat it like a small one.
-pub(crate) fn unfold(input: &mut PipelineRecord) -> Option<Unfolding> {
-    let key = input.message.as_ref()?.key.clone();
-    let earlier = unfolded_key(key.as_str());
-    // If a folded record cannot be read, it is a whole document like any other.
-    input.message = Some(MessageName::new(if earlier.is_some() { SharedText::default() } else { key.clone() }, false));
-    let members = Members::of_unsplit(input).filter(|it| !it.is_partial && it.places.len() < DOCUMENT_MEMBERS_MAX)?;
-    let at = members.message()?;
-    let field = |(name, place): &(String, Range<usize>)| Some((name.as_str().into(), decoded(members.text(place))?));
-    let mut fields: TextPairs = members.places.iter().map(field).collect::<Option<_>>()?;
-    let (name, line) = fields.remove(at);
-    fields.retain(|(name, value)| {
-        !value.is_empty() && input.labels.get(&field_name(name.as_str())) != Some(value.as_str())
-    });
-    let key = earlier.map_or(Some(name), |key| (!key.is_empty()).then(|| key.into()));
-    (input.message, input.is_unfolded) = (key.map(|key| MessageName::new(key, false)), true);
-    let metadata = [&input.record.metadata[..], &fields].concat();
-    let unfolded = Record { timestamp: input.record.timestamp, line, metadata };
-    Some(Unfolding { folded: replace(&mut input.record, unfolded.clone()), unfolded })
-}
-
-impl Unfolding {
-    /// Keeps a document as it was sent, unless a stage has changed it or asked for its fields.
-    pub(crate) fn undo_if_unchanged(self, output: &mut PipelineRecord) {
-        let Record { line, metadata, .. } = &mut output.record;
-        if output.parsed.has_matched.is_none() && *line == self.unfolded.line && *metadata == self.unfolded.metadata {
-            (*line, *metadata, output.is_unfolded) = (self.folded.line, self.folded.metadata, false);
-        }
-    }
-}
+use crate::record::{PipelineRecord, UnstoredSecret};
 
 pub(super) struct Members {
-    document: SharedText,
+    pub(super) document: SharedText,
     /// The name with dots that each would have as a field, and the place of its value.
-    places: Vec<(String, Range<usize>)>,
-    /// Set if the document may have others, because it is cut or damaged, or their names are too long.
-    is_partial: bool,
+    pub(super) places: Vec<(String, Range<usize>)>,
+    /// Set if the document may have others, because it is cut or damaged.
+    pub(super) is_partial: bool,
 }
 
 /// Returns the value of a field, given its JSON text.
-fn decoded(text: &str) -> Option<SharedText> {
+pub(super) fn decoded(text: &str) -> Option<SharedText> {
     match text {
         "null" => Some(SharedText::default()),
         _ if text.starts_with('"') => Some(first_value::<String>(text)?.0.into()),
@@ -89,7 +51,6 @@ impl Members {
     /// Returns `None` if it has not found all.
     fn scan(text: &str, places: &mut Vec<(String, Range<usize>)>) -> Option<()> {
         let (mut rest, mut path, mut parents) = (text.trim_start().strip_prefix('{')?, String::new(), vec![0]);
-        let mut is_complete = true;
         while let Some(&parent) = parents.last() {
             rest = rest.trim_start_matches([',', ' ', '\t', '\r', '\n']);
             if let Some(after) = rest.strip_prefix('}') {
@@ -110,16 +71,15 @@ impl Members {
             // A value that cannot be read may run to the end.
             let length = first_value::<IgnoredAny>(rest).map_or(rest.len(), |(_, length)| length);
             let start = text.len() - rest.len();
-            // No field has a longer name, and a path is copied for each member.
-            let has_name = (1..=LABEL_NAME_BYTES_MAX).contains(&path.len());
-            places.extend(has_name.then(|| (path.clone(), start..start + length)));
-            is_complete &= has_name;
+            // No field has an empty or a longer name, and a path is copied for each member.
+            let name = &path[path.ceil_char_boundary(path.len().saturating_sub(LABEL_NAME_BYTES_MAX))..];
+            places.push((if name.is_empty() { "_" } else { name }.to_owned(), start..start + length));
             rest = &rest[length..];
         }
-        is_complete.then_some(())
+        Some(())
     }
 
-    fn text(&self, place: &Range<usize>) -> &str {
+    pub(super) fn text(&self, place: &Range<usize>) -> &str {
         &self.document.as_str()[place.clone()]
     }
 
@@ -130,7 +90,7 @@ impl Members {
     }
 
     /// Returns the index of the member that becomes the line of a smaller document.
-    fn message(&self) -> Option<usize> {
+    pub(super) fn message(&self) -> Option<usize> {
         let rank = |(name, place): &(String, Range<usize>)| {
             let text = self.text(place);
             Some((text == r#""""#, role(name.as_bytes()).text_rank(text.starts_with('"')).filter(|_| text != "null")?))

@@ -347,7 +347,7 @@ fn stages_read_the_members_of_a_document_that_stays_whole_like_fields() {
     }
     let repeated = format!(r#"{{{}"pin":"6789","order":6789}}"#, large.replace("paid", "your pin is 6789"));
     let stored = shown(&run_decoded("{kind='redact', fields=['pin']}", &repeated)).remove(0);
-    assert!(stored.contains("your pin is [REDACTED]") && stored.contains("order=6789"));
+    assert!(stored.contains("your pin is [REDACTED]") && stored.contains(r#""order":6789"#));
 }
 
 #[test]
@@ -407,6 +407,23 @@ fn a_record_with_more_than_its_fields_can_hold_passes_the_stages_like_a_small_on
         }
         assert!(stored("{kind='redact', fields=['password']}", extra, is_otlp).1);
     }
+}
+
+#[test]
+fn a_large_document_keeps_its_size_and_its_types_and_loses_only_its_secrets() {
+    let list = Vec::from_iter((0..12_000).map(|at| format!(r#"{{"a":"{at}"}}"#))).join(",");
+    let inner = Vec::from_iter((0..90).map(|at| format!(r#"\"k{at}\":\"{}\""#, "v".repeat(600)))).join(",");
+    let document =
+        format!(r#"{{"message":"{{{inner}}}","n":1,"":2,"list":[{list},"a@b.com"],"service_name":"a@b.com"}}"#);
+    for start in ["", "{kind='logql', query='| json'},"] {
+        let output = run_decoded(&format!("{start}{{kind='redact', builtin=['email']}}"), &document);
+        assert!(only_line(&output) == Some(&document.replace("a@b.com", "[REDACTED]")), "{start}");
+        assert_eq!(output.1.truncated, 0);
+    }
+    let named = format!(r#"{{"message":"m","to":{{"a@b.com":null}},"trace":"{}"}}"#, "z".repeat(70_000));
+    assert!(!shown(&run_decoded("{kind='redact', builtin=['email']}", &named))[0].contains("a@b.com"));
+    let unnamed = run_decoded("{kind='logql', query='| drop ssn'}", r#"{"message":"m","ssn":"6789","":1}"#);
+    assert!(!shown(&unnamed)[0].contains("6789"));
 }
 
 #[test]
