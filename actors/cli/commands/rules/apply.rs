@@ -23,8 +23,8 @@ use crate::commands::{TenantScopedNodesArgs, pluralize};
 Nothing changes unless all files are valid. Then the groups are stored one by one, and --prune deletes last. If a request fails, the
 command stops and lists what it has not applied. It is safe to run again.
 
-A new group reads only the records that your credential may read. An updated group keeps its selector, and so do rules that move
-between these groups, unless you pass --selector.
+A new group reads only the records that your credential may read. An updated group keeps its selector, and so do rules that this run
+moves to a new group, unless you pass --selector. A rule that may come from a group with another selector gets a warning.
 
 Exit codes: 0 success, 1 an invalid file or a failure, 2 usage error."#)]
 pub(crate) struct ApplyArgs {
@@ -87,8 +87,9 @@ impl Change {
     }
 }
 
-/// Groups by their namespace and name.
-type Groups = BTreeMap<(String, String), GroupSpec>;
+/// A group's namespace and name.
+type Key = (String, String);
+type Groups = BTreeMap<Key, GroupSpec>;
 
 #[derive(Debug)]
 struct Step {
@@ -102,6 +103,10 @@ struct Step {
 }
 
 impl Step {
+    fn key(&self) -> Key {
+        (self.namespace.clone(), self.spec.name.clone())
+    }
+
     fn name(&self) -> String {
         full_name(&[&self.namespace, &self.spec.name])
     }
@@ -138,7 +143,8 @@ fn differences(old: &RuleSpec, new: &RuleSpec) -> (bool, bool) {
     (old.query != new.query, old.name != new.name)
 }
 
-/// New groups come first and deletions last, so that a failure cannot leave a moved rule missing, or a second run without its selector.
+/// Groups that gain rules come before those that lose some, so that a failure does not leave a moved rule missing, or a second run without
+/// its selector.
 fn plan(wanted: Groups, mut stored: Groups) -> Vec<Step> {
     let mut steps = Vec::new();
     for (key, spec) in wanted {
@@ -148,7 +154,10 @@ fn plan(wanted: Groups, mut stored: Groups) -> Vec<Step> {
         };
         steps.push(Step { change, namespace: key.0, spec, stored, inherited: None });
     }
-    steps.sort_by_key(|step| step.change != Change::Create);
+    steps.sort_by_cached_key(|step| {
+        let (gained, lost) = step.difference();
+        (step.change != Change::Create, !lost.is_empty(), gained.is_empty())
+    });
     steps.extend(stored.into_iter().map(|((namespace, _), spec)| Step {
         change: Change::Delete,
         namespace,
@@ -161,12 +170,8 @@ fn plan(wanted: Groups, mut stored: Groups) -> Vec<Step> {
 
 /// Gives each new group the selector of the groups from which its rules move. Fails if a rule would otherwise read other streams, or if it
 /// is unclear where one comes from. Returns what to tell the user.
-fn keep_selectors(
-    steps: &mut [Step],
-    selectors: &BTreeMap<(String, String), String>,
-    prune: bool,
-) -> Result<Vec<String>> {
-    let selector_of = |step: &Step| selectors.get(&(step.namespace.clone(), step.spec.name.clone()));
+fn keep_selectors(steps: &mut [Step], selectors: &BTreeMap<Key, String>, prune: bool) -> Result<Vec<String>> {
+    let selector_of = |step: &Step| selectors.get(&step.key());
     let changes = Vec::from_iter(steps.iter().map(|step| (step, step.difference())));
     let leaving =
         Vec::from_iter(changes.iter().flat_map(|(step, (_, lost))| lost.iter().map(move |rule| (*step, *rule))));
@@ -195,21 +200,33 @@ fn keep_selectors(
         );
         let selector = origins.keys().next().copied().flatten().filter(|_| new.change == Change::Create);
         warnings.extend(selector.map(|it| format!("{} gets rules of {}, and its selector {it}", new.name(), names())));
-        if prune && new.change == Change::Create && origins.is_empty() {
-            let deleted = steps.iter().filter(|old| old.change == Change::Delete);
-            warnings.extend(deleted.filter_map(|old| {
-                Some(format!(
-                    "{} does not get the selector {} of {}; see --selector",
-                    new.name(),
-                    selector_of(old)?,
-                    old.name()
-                ))
-            }));
-        }
         inherited.push(selector.cloned());
     }
     steps.iter_mut().zip(inherited).for_each(|(step, selector)| step.inherited = selector);
     Ok(warnings)
+}
+
+/// Warns of each new or edited rule that has the name or the query of one in a group with another selector, from which it may have come.
+fn warn_of_other_selectors(steps: &[Step], groups: &[(Key, &str, Vec<[&str; 2]>)]) -> Vec<String> {
+    let losing = BTreeSet::from_iter(steps.iter().filter(|step| !step.difference().1.is_empty()).map(Step::key));
+    let mut warnings = Vec::new();
+    for step in steps.iter().filter(|step| matches!(step.change, Change::Create | Change::Update)) {
+        let stored = groups.iter().find(|(key, ..)| *key == step.key()).map(|(_, selector, _)| *selector);
+        let own = step.inherited.as_deref().or(stored).unwrap_or_default();
+        let is_new = |new: &&RuleSpec| step.stored.iter().all(|old| differences(old, new) != (false, false));
+        let texts = step.spec.rules.iter().filter(is_new).flat_map(|rule| [rule.name.as_str(), &rule.query]);
+        let texts = BTreeSet::from_iter(texts);
+        let may_be_renamed = |key: &Key| step.change == Change::Create && own.is_empty() && losing.contains(key);
+        let others = groups.iter().filter(|(key, selector, rules)| {
+            *selector != own && (rules.iter().flatten().any(|text| texts.contains(text)) || may_be_renamed(key))
+        });
+        warnings.extend(others.map(|((namespace, name), selector, _)| {
+            let selector = if selector.is_empty() { "no selector".to_owned() } else { format!("the selector {selector}") };
+            let (new, old) = (step.name(), full_name(&[namespace, name]));
+            format!("{new} may not read the same streams as {old}, which has {selector}; if rules come from there, see --selector")
+        }));
+    }
+    warnings
 }
 
 async fn prepare(args: &ApplyArgs) -> Result<(RulesClient, Vec<Step>)> {
@@ -225,13 +242,20 @@ async fn prepare(args: &ApplyArgs) -> Result<(RulesClient, Vec<Step>)> {
         stored.extend(groups.into_iter().map(|group| ((namespace.clone(), group.spec.name.clone()), group.spec)));
     }
     let mut steps = plan(wanted, stored);
-    if args.selector.is_none() && steps.iter().any(|step| !step.difference().0.is_empty()) && steps.len() > 1 {
-        let selectors = client.selectors().await?;
-        if !selectors.is_empty() {
-            keep_selectors(&mut steps, &selectors, args.prune)?.iter().for_each(|warning| warn(warning));
-        }
+    let may_move =
+        args.selector.is_none() && steps.iter().any(|it| matches!(it.change, Change::Create | Change::Update));
+    let reports = if may_move { client.groups().await? } else { Vec::new() };
+    let groups = Vec::from_iter(reports.iter().map(|group| {
+        let rules = group.rules.iter().map(|rule| [rule.name.as_str(), &rule.query]).collect();
+        ((group.file.clone(), group.name.clone()), group.selector.as_str(), rules)
+    }));
+    let limited = groups.iter().filter(|(_, selector, _)| !selector.is_empty());
+    let selectors = BTreeMap::from_iter(limited.map(|(key, selector, _)| (key.clone(), (*selector).to_owned())));
+    if !selectors.is_empty() {
+        keep_selectors(&mut steps, &selectors, args.prune)?.iter().for_each(|warning| warn(warning));
     }
     steps.retain(|step| args.prune || step.change != Change::Delete);
+    warn_of_other_selectors(&steps, &groups).iter().for_each(|warning| warn(warning));
     // A listing does not show selectors.
     let kept = steps.iter_mut().filter(|step| args.selector.is_some() && step.change == Change::Keep);
     kept.for_each(|step| step.change = Change::Update);
@@ -308,12 +332,22 @@ mod tests {
     }
 
     #[test]
-    fn a_renamed_group_keeps_its_selector_and_another_new_one_gets_a_warning() {
-        let (wanted, stored) = ([["c", "Errors", "x"], ["d", "Other", "y"]], [["a", "Errors", "x"]]);
-        let (inherited, warnings) = moved(&wanted, &stored, true).unwrap();
-        assert_eq!(inherited, ["c t=a"]);
-        assert!(warnings[1].starts_with("n/d does not get"), "{warnings:?}");
-        assert_eq!(moved(&wanted, &stored, false).unwrap().0, inherited);
+    fn a_renamed_group_keeps_its_selector_with_or_without_prune() {
+        for prune in [false, true] {
+            let moved = moved(&[["c", "Errors", "x"], ["d", "Other", "y"]], &[["a", "Errors", "x"]], prune);
+            assert_eq!(moved.unwrap().0, ["c t=a"]);
+        }
+    }
+
+    #[test]
+    fn a_new_rule_gets_a_warning_if_it_may_come_from_a_group_with_another_selector() {
+        let stored = [(("n".to_owned(), "a".to_owned()), "t=a", vec![["E", "x"]])];
+        let warnings = |rule, old: &[_]| warn_of_other_selectors(&plan(groups(&[rule]), groups(old)), &stored).len();
+        assert_eq!(
+            [["c", "E", "y"], ["c", "F", "x"], ["c", "F", "y"], ["a", "E", "y"]].map(|it| warnings(it, &[])),
+            [1, 1, 0, 0]
+        );
+        assert_eq!(warnings(["c", "F", "y"], &[["a", "E", "x"]]), 1);
     }
 
     #[test]
@@ -335,10 +369,10 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_created_first_and_deleted_last() {
-        let wanted = groups(&[["b", "E", "x"], ["c", "E", "x"], ["d", "E", "x"]]);
-        let steps = plan(wanted, groups(&[["a", "E", "x"], ["b", "E", "y"], ["c", "E", "x"]]));
+    fn groups_gain_rules_before_others_lose_them() {
+        let wanted = groups(&[["b", "E", "x"], ["c", "E", "x"], ["c", "F", "y"], ["d", "E", "x"]]);
+        let steps = plan(wanted, groups(&[["a", "E", "x"], ["b", "E", "x"], ["b", "F", "y"], ["c", "E", "x"]]));
         let changes = Vec::from_iter(steps.iter().map(|step| format!("{} {}", step.change.word(false), step.name())));
-        assert_eq!(changes, ["created n/d", "updated n/b", "unchanged n/c", "deleted n/a"]);
+        assert_eq!(changes, ["created n/d", "updated n/c", "updated n/b", "deleted n/a"]);
     }
 }

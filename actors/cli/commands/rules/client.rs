@@ -1,11 +1,10 @@
 //! Sends the requests of `millpond rules`. All of them are safe to repeat.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use hyper::{Method, StatusCode};
-use millpond_api::rules::{RULER_PATH, RULES_PATH, RulesReport, SILENCE_PATH, SilenceRequest, Success};
+use millpond_api::rules::{GroupReport, RULER_PATH, RULES_PATH, RulesReport, SILENCE_PATH, SilenceRequest, Success};
 use millpond_client::ErrorCode;
 use millpond_client::http::HttpResponse;
 use millpond_core::access::SINGLE_TENANT;
@@ -54,14 +53,14 @@ impl RulesClient {
         response.map_or_else(|| Ok(String::new()), |response| to_rule_file(&String::from_utf8_lossy(&response.body)))
     }
 
-    /// Returns the selectors of the tenant's groups that have one, by namespace and name.
-    pub(super) async fn selectors(&self) -> Result<BTreeMap<(String, String), String>> {
+    /// Returns the tenant's groups with their selectors.
+    pub(super) async fn groups(&self) -> Result<Vec<GroupReport>> {
         let mut groups =
             self.get::<Success<RulesReport>>(&format!("{RULES_PATH}?exclude_alerts=true")).await?.data.groups;
         // If the request names no tenant, this lists all of them, but a change applies to the default one.
         let has_several = groups.iter().any(|group| group.tenant != groups[0].tenant);
-        groups.retain(|group| !group.selector.is_empty() && (!has_several || group.tenant == SINGLE_TENANT));
-        Ok(groups.into_iter().map(|group| ((group.file, group.name), group.selector)).collect())
+        groups.retain(|group| !has_several || group.tenant == SINGLE_TENANT);
+        Ok(groups)
     }
 
     /// Stores a group, and returns the node's warnings.
