@@ -162,8 +162,12 @@ impl Delivery {
         let Destination::Receiver(name) = &self.destination else { return Ok(()) };
         let (table, config) =
             (self.term.alerts.table(&self.term.catalogue()).await?, self.term.alerts.context.config());
-        let Some(state) = self.state()?.map(|state| RuleState { outbox: Vec::new(), ..state }) else { return Ok(()) };
-        let (rules, settings) = (table.continuing(&state), &config.cluster.alerts);
+        // Every failed attempt comes here, and only a deleted rule needs its state decoded.
+        let rules = match table.rules.get(&stored.id) {
+            Some(rule) => vec![rule],
+            None => self.state()?.map(|state| table.continuing(&state)).unwrap_or_default(),
+        };
+        let settings = &config.cluster.alerts;
         let named = rules.iter().map(|rule| &rule.identity).chain(rules.is_empty().then_some(stored));
         let mut receivers = Vec::from_iter(named.flat_map(|rule| settings.selected(&rule.tenant, &rule.receivers)));
         receivers.retain(|name| settings.receiver(&stored.tenant, name).is_some());

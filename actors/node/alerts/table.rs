@@ -59,14 +59,14 @@ pub struct RuleTable {
 }
 
 impl RuleTable {
-    pub(super) fn rules_of<'a>(&'a self, tenant: &'a str) -> impl Iterator<Item = &'a Arc<Rule>> {
+    pub(super) fn rules_of<'a, 't>(&'a self, tenant: &'t str) -> impl Iterator<Item = &'a Arc<Rule>> + use<'a, 't> {
         let prefix = tenant_prefix(tenant);
         let rules = self.rules.range(prefix.clone()..).take_while(move |(id, _)| id.starts_with(&prefix));
         rules.map(|(_, rule)| rule).filter(move |rule| rule.identity.tenant == tenant)
     }
 
     /// Returns the rule itself, or if it is deleted, those that may have taken its place.
-    pub(super) fn continuing<'a>(&'a self, state: &'a RuleState) -> Vec<&'a Arc<Rule>> {
+    pub(super) fn continuing(&self, state: &RuleState) -> Vec<&Arc<Rule>> {
         let stored = &state.rule;
         // A metric rule with another name has other alerts.
         let is_successor = |rule: &&Arc<Rule>| {
