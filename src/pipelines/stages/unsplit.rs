@@ -76,7 +76,7 @@ impl Members {
             places.push((if name.is_empty() { "_" } else { name }.to_owned(), start..start + length));
             rest = &rest[length..];
         }
-        Some(())
+        rest.trim().is_empty().then_some(())
     }
 
     pub(super) fn text(&self, place: &Range<usize>) -> &str {

@@ -426,6 +426,13 @@ fn a_large_document_keeps_its_size_and_its_types_and_loses_only_its_secrets() {
     assert!(!shown(&unnamed)[0].contains("6789"));
 }
 
+/// Inputs 8091 and 9182 of the fuzzer.
+#[test]
+fn text_after_the_end_of_a_whole_document_is_redacted() {
+    let output = run_split("{kind='redact', patterns=['6789']}", r#"{"message":"m"} pin 6789"#, &[(MESSAGE_KEY, "")]);
+    assert_eq!(only_line(&output), Some(r#"{"message":"m"} pin [REDACTED]"#));
+}
+
 #[test]
 fn a_document_that_is_too_large_to_split_loses_its_dropped_and_secret_members() {
     let stages = [
