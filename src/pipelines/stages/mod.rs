@@ -85,11 +85,6 @@ trait Stage: Send + Sync + 'static {
         false
     }
 
-    /// Returns true if it has a name of several words, which may be the path to a member of a document.
-    fn has_paths(&self) -> bool {
-        false
-    }
-
     /// Returns true if it does not accept a raw Kafka message.
     fn refuses(&self, _message: &PipelineRecord) -> bool {
         false
@@ -287,7 +282,7 @@ impl ConditionalStage {
         if !self.selects(&record.labels, context) {
             return Verdict::Keep;
         }
-        let (line, is_unsplit) = (record.record.line.clone(), record.is_unsplit());
+        let line = record.record.line.clone();
         let members = LazyCell::new(|| Members::of(&line));
         let queries = self.condition.iter().chain(self.stage.query());
         let read = queries.flat_map(RecordQuery::unparsed_names).chain(self.stage.fields_read());
@@ -300,8 +295,6 @@ impl ConditionalStage {
         let (mut verdict, is_matched) = (Verdict::Keep, self.matches(record, context));
         if is_matched && self.is_redaction() {
             record.return_members(false);
-            let members = (is_unsplit && self.stage.has_paths()).then(|| members.as_ref()).flatten();
-            record.unstored_secrets = members.map(|it| it.secrets(|name| self.stage.redacts(name))).unwrap_or_default();
         }
         if is_matched {
             verdict = self.stage.apply(record, context);
@@ -337,9 +330,6 @@ impl ConditionalStage {
         (copy, earlier): (Option<&PipelineRecord>, &[Self]),
         context: &mut StageContext<'_>,
     ) {
-        let is_parsed = || steps_of(earlier).any(|it| it.is_json);
-        let members = (self.stage.has_paths() && is_parsed()).then(|| Members::of(&message.record.line)).flatten();
-        let of_paths = members.into_iter().flat_map(|it| it.secrets(|name| self.stage.redacts(name)));
         let versions = copy.into_iter().flat_map(|copy| copy.earlier.iter().chain([&copy.record]));
         let parsed =
             versions.flat_map(|version| &version.metadata).filter(|(name, _)| self.stage.redacts(name.as_str()));
@@ -347,7 +337,7 @@ impl ConditionalStage {
             value: value.clone(),
             is_captured: steps_of(earlier).any(|it| it.gives_name(name.as_str())),
         });
-        message.unstored_secrets = of_paths.chain(parsed).collect();
+        message.unstored_secrets = parsed.collect();
         self.stage.apply(message, context);
     }
 }

@@ -64,7 +64,7 @@ impl Unfolded {
         at != self.message && !is_void && self.labels.get(&field_name(name)) != Some(value)
     }
 
-    /// Returns the values to the document, unless the stages have made room for them in the fields. Returns false if a new field is left
+    /// Returns the values to the document, unless they now fit into the fields. Returns false if a new field is left
     /// out.
     pub(crate) fn fold(self, output: &mut PipelineRecord) -> bool {
         let mut fields = take(&mut output.record.metadata);
@@ -92,7 +92,7 @@ impl Unfolded {
         }
         values.reverse();
         let mut line = self.document_with(&values);
-        // A new field without room is left out only while its source is sure to be in the document.
+        // A new field that does not fit is left out only while its source is sure to be in the document.
         let has_sources = values.iter().zip(&self.values).enumerate().all(|(at, (new, old))| {
             new == old
                 || !new.is_empty() && (at != self.message || output.is_redacted && output.parsed.line.is_message())

@@ -1,4 +1,4 @@
-//! The members of a document that is still in the line, because it was too large to split, had no message, or is a raw Kafka message.
+//! The members of a document that is still in the line, because it was too large to split or had no message.
 
 use std::ops::Range;
 
@@ -9,7 +9,7 @@ use millpond_decode::normalize::role;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::split::is_document;
-use crate::record::{PipelineRecord, UnstoredSecret};
+use crate::record::PipelineRecord;
 
 pub(super) struct Members {
     pub(super) document: SharedText,
@@ -106,14 +106,5 @@ impl Members {
     /// Returns the field that `| json` would extract as `label`.
     pub(super) fn field(&self, label: &str) -> Option<(SharedText, SharedText)> {
         Some((label.into(), decoded(self.value(label)?)?))
-    }
-
-    /// Returns the secret members as slices of the document, so a string keeps its escapes.
-    pub(super) fn secrets(&self, is_secret: impl Fn(&str) -> bool) -> Vec<UnstoredSecret> {
-        let secret = |text: &str| {
-            let text = text.strip_prefix('"').map_or(text, |rest| rest.strip_suffix('"').unwrap_or(rest));
-            UnstoredSecret { value: SharedText::within(self.document.buffer(), text), is_captured: false }
-        };
-        self.places.iter().filter(|(name, _)| is_secret(name)).map(|(_, place)| secret(self.text(place))).collect()
     }
 }

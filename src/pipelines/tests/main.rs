@@ -274,7 +274,7 @@ fn a_kafka_message_loses_the_secrets_that_the_whole_pipeline_would_not_store() {
         (parser, "login 1 1", "login 1 [REDACTED] |"),
         (&format!("{{kind='redact', patterns=['ann']}}, {parser}"), "login ann 1234", "[REDACTED] [REDACTED] |"),
         (path, r#"{"db":{"pin":"a\u0026b"},"level":"debug"}"#, r#"{"db":{"pin":"[REDACTED]"},"level":"debug"}"#),
-        (path, r#"{"db":{"pin":{"a":0}},"retries":0}"#, r#"{"db":{"pin":{"a":"[REDACTED]"}},"retries":0}"#),
+        (path, r#"{"db":{"pin":{"a":0}},"retries":0}"#, r#"{"db":{"pin":"[REDACTED]"},"retries":0}"#),
     ] {
         let stored = redact(stages, line).unwrap();
         assert!(stored.contains(end) && !stored.contains("user="), "{stored}");

@@ -663,3 +663,24 @@ fn the_escapes_of_json_neither_hide_a_secret_nor_extend_it() {
         assert_eq!(streams[0].records[0].line.as_str(), template.replace('@', "#"));
     }
 }
+
+#[test]
+fn a_name_of_several_words_is_also_a_path_wherever_the_document_is() {
+    let pipeline = pipeline("{kind='redact', fields=['card_cvc', 'a.b.c', 'карта.код']}");
+    for line in [
+        r#"{"card":{"brand":"x","cvc":"<>"},"cvc":"1","other":{"cvc":"2"}}"#,
+        r#"{"log":"{\"card\":{\"cvc\":\"<>\"},\"cvc\":\"1\"}\n","stream":"stdout"}"#,
+        r#"[{"score":NaN,"creditCard": [{"x":{"cvc":"1"}}, {"cvc": "<>"}, "cvc"],"cvc":"2"}]"#,
+        r#"paid body="{\"card\":{\"note\":\"}\",\"cvc\":\"<>\"}}" ok"#,
+        r#"{"Карта":{"код":"<>"},"код":"1"}"#,
+        r#"{'card': {'cvc': '<>'}} {"a":{"c":"1","b":{"c":"<>"#,
+    ] {
+        assert_eq!(redacted(&pipeline, &line.replace("<>", "987")), line.replace("<>", "#"));
+    }
+}
+
+#[test]
+fn the_value_of_a_secret_field_is_found_where_its_letters_are_escaped() {
+    let output = run("{kind='redact', fields=['pin']}", &[r#"{"note":"with \u0061b12"}"#], &[("pin", "ab12")]);
+    assert_eq!(only_line(&output), Some(r#"{"note":"with [REDACTED]"}"#));
+}

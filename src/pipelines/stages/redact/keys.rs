@@ -12,6 +12,7 @@ use regex_automata::meta::Regex;
 
 use super::escapes::{find_in_strings, find_in_translation, has_json_character, json_character};
 use super::pairs::{self, SecretPairs};
+use super::paths::SecretPaths;
 use super::values::named_values;
 use super::xml::SecretElements;
 use crate::stages::query::reason;
@@ -47,6 +48,7 @@ pub(super) struct SecretKeys {
     escaped: Option<Regex>,
     /// The label names of the keys outside ASCII, such as `gr__e`. One without letters, such as `__`, could be any field.
     label_names: Vec<String>,
+    paths: SecretPaths,
 }
 
 /// Returns the length of the first of `options` that `text` starts with, in any case.
@@ -136,7 +138,8 @@ impl SecretKeys {
             .filter(|key| !key.is_ascii() && key.bytes().any(|byte| byte.is_ascii_alphabetic()))
             .map(|key| label_name(key).into_owned())
             .collect();
-        Ok(Self { plain, label_names, escaped: keys.iter().any(|key| !key.is_ascii()).then(escaped).transpose()? })
+        let escaped = keys.iter().any(|key| !key.is_ascii()).then(escaped).transpose()?;
+        Ok(Self { plain, label_names, escaped, paths: SecretPaths::new(keys.into_iter()) })
     }
 
     /// Returns the places where a key is a word of a name, as in `db_password`, `dbPassword`, `PGPASSWORD` and `password1`.
@@ -211,5 +214,7 @@ impl SecretKeys {
         });
         spans.extend(named_values(text, keys).map(|(_, value)| value));
         spans.append(&mut others);
+        let nested = self.paths.keys(text, |path| self.is_in_name(path));
+        spans.extend(named_values(text, nested.into_iter()).map(|(_, value)| value));
     }
 }

@@ -10,6 +10,7 @@ mod escapes;
 mod framing;
 mod keys;
 mod pairs;
+mod paths;
 mod patterns;
 mod php;
 mod values;
@@ -73,7 +74,6 @@ pub(super) struct RedactStage {
     tokens: bool,
     patterns: Vec<SecretPattern>,
     keys: Option<SecretKeys>,
-    has_paths: bool,
     /// The fields and labels that are left as they are.
     exempt: Vec<String>,
     refuse_binary: bool,
@@ -102,8 +102,7 @@ impl Stage for RedactStage {
         let patterns =
             patterns.iter().map(|pattern| SecretPattern::new(pattern)).chain(of_tokens).collect::<Result<_, _>>()?;
         let keys = (!fields.is_empty()).then(|| SecretKeys::new(&fields)).transpose()?;
-        let has_paths = fields.iter().any(|name| name.contains(['-', '_', '.']));
-        Ok(Self { cards, emails, tokens, patterns, keys, has_paths, exempt, refuse_binary, with: with.into() })
+        Ok(Self { cards, emails, tokens, patterns, keys, exempt, refuse_binary, with: with.into() })
     }
 
     fn apply(&self, record: &mut PipelineRecord, context: &mut StageContext<'_>) -> Verdict {
@@ -180,10 +179,6 @@ impl Stage for RedactStage {
 
     fn redacts(&self, name: &str) -> bool {
         self.is_secret_name(name.as_bytes()) && !self.is_exempt(name.as_bytes())
-    }
-
-    fn has_paths(&self) -> bool {
-        self.has_paths
     }
 
     fn refuses(&self, message: &PipelineRecord) -> bool {
@@ -362,10 +357,11 @@ impl RedactStage {
         let fields = record.earlier.iter().chain([&record.record]).flat_map(|it| &it.metadata);
         let values = fields.filter(|(name, _)| self.redacts(name.as_str())).map(|(_, value)| value);
         let values = values.chain(unstored.iter().map(|secret| &secret.value));
-        // No encoder escapes a letter or a digit of ASCII. A single sign recurs by chance.
+        // A letter or a digit has only one kind of escape. A single sign recurs by chance.
+        let has_code = memmem::find(line, br"\u00").is_some();
         let values = values
             .map(SharedText::as_bytes)
-            .filter(|value| value.len() > 1 && !value.iter().all(u8::is_ascii_alphanumeric));
+            .filter(|value| value.len() > 1 && (has_code || !value.iter().all(u8::is_ascii_alphanumeric)));
         let values = Vec::from_iter(BTreeSet::from_iter(values).into_iter().take(REDACTION_SEARCHED_SECRETS_MAX));
         find_escaped(line, &values, spans);
     }

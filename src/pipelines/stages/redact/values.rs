@@ -85,7 +85,7 @@ fn continues_word(rest: &[u8]) -> bool {
         && (name == 0 || prefix_length(&rest[name..], &SEPARATORS).is_none())
 }
 
-fn start_of_name(text: &[u8], within: usize) -> usize {
+pub(super) fn start_of_name(text: &[u8], within: usize) -> usize {
     within - text[..within].iter().rev().take(FILLER_BYTES_MAX).take_while(|byte| is_in_name(byte)).count()
 }
 
