@@ -44,7 +44,13 @@ async fn a_rule_file_is_checked_tested_applied_listed_and_deleted() {
     fs::write(&path, rules(&["list", "--yaml"]).await).unwrap();
     expect(&["apply", &path], &["unchanged"]).await;
 
-    expect(&["delete", "api", "db/errors"], &["deleted group"]).await;
+    fs::write(&path, FILE.replace("db/errors", "renamed")).unwrap();
+    expect(&["apply", &path], &["created"]).await;
+    expect(&["list"], &["db/errors", "renamed"]).await;
+    expect(&["apply", &path, "--prune"], &["deleted", "db/errors"]).await;
+    assert!(!rules(&["list"]).await.contains("db/errors"));
+
+    expect(&["delete", "api", "renamed"], &["deleted group"]).await;
     let error = world.run_failing(&["rules", "delete", "api", "--node", &node]).await;
     assert!(error.contains("no namespace api"), "{error}");
 }
