@@ -2,7 +2,8 @@
 //!
 //! 1. [`file`] reads YAML into a [`spec::GroupSpec`], which [`stored`] keeps in the catalogue and [`rule`] compiles. [`lineage`]
 //!    links a new rule to those that it stands for.
-//! 2. [`alerts`] turns a metric query's results into transitions at the times of [`schedule`]. [`matches`] does so for single records.
+//! 2. [`alerts`] turns a metric query's results into transitions at the times of [`schedule`], which a new [`query_offset`] shifts.
+//!    [`matches`] does so for single records.
 //! 3. [`state`] holds a rule's alerts together with the notifications that it owes, so one commit stores both.
 //! 4. [`message`] decides what a receiver is told and [`payload`] formats it, or an operator's [`body`]. [`silence`] holds it back.
 //! 5. [`records`] formats the history and recorded samples, and [`remote_write`] the samples for Prometheus, which [`sample_cursor`] orders.
@@ -18,6 +19,7 @@ pub mod lineage;
 pub mod matches;
 pub mod message;
 pub mod payload;
+pub mod query_offset;
 pub mod records;
 pub mod remote_write;
 pub mod rule;

@@ -12,6 +12,7 @@ use millpond_cluster::CatalogueValue;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::query_offset::Queried;
 use crate::rule::Rule;
 use crate::silence::Silence;
 use crate::spec::RuleSpec;
@@ -100,6 +101,7 @@ pub struct Predecessor {
     succeeds: Option<u64>,
     ancestors: Vec<u64>,
     lineage: Lineage,
+    queried: Option<Queried>,
     /// Where a match rule stops reading.
     offsets: Option<Vec<u64>>,
     /// When it has last notified.
@@ -129,6 +131,7 @@ impl Predecessor {
             succeeds: origin.succeeds,
             ancestors: origin.ancestors.clone(),
             lineage: Lineage { first, ..origin.lineage() },
+            queried: (!rule.is_match_rule()).then(|| Queried::of(rule, state)),
             offsets: origin.offsets.as_ref().map(|first| match (ends, state) {
                 (Some(ends), _) => ends.to_vec(),
                 (None, Some(state)) => state.position(origin),
@@ -252,6 +255,14 @@ impl Predecessors {
         self.removed.iter().filter(move |_| keeps_selector).chain(namesakes).filter(|it| it.offsets.is_some())
     }
 
+    /// Returns how far the rules that a new one continues have queried. Of another name, one that stays goes on by itself.
+    fn queried<'a>(&self, new: Likeness, continued: impl Iterator<Item = &'a Predecessor>) -> Option<Queried> {
+        let replaced = continued.filter(|it| it.likeness.name == new.name || !self.others.contains(it));
+        let last = |it: &Predecessor, queried: Queried| queried.through.unwrap_or(it.lineage.first - queried.offset);
+        let all = replaced.filter_map(|it| Some((it, it.queried?)));
+        all.min_by_key(|(it, queried)| (it.likeness.query != new.query, last(it, *queried))).map(|(_, queried)| queried)
+    }
+
     /// Returns the handover of the alerts that a new metric rule would otherwise raise anew. A rule with its query alerts in its place
     /// meanwhile, so it can wait longer for that.
     fn handover(&self, new: Likeness, now: i64) -> Option<Handover> {
@@ -313,7 +324,10 @@ impl StoredGroup {
                 let has_gap = |it: &&Predecessor| !parents.clone().any(|later| later.has_read_on_for(it));
                 let continued = parents.clone().filter(|it| is_metric || it.at >= origin.since || has_gap(it));
                 let continued = Vec::from_iter(continued);
-                replaced.clone().filter(|_| is_metric).chain(continued).for_each(|it| it.leave_to(origin));
+                let continued = replaced.clone().filter(|_| is_metric).chain(continued);
+                continued.clone().for_each(|it| it.leave_to(origin));
+                let is_shifted = |it: &Queried| is_metric && *it != Queried::with_offset(nanos(spec.query_offset));
+                origin.queried = predecessors.queried(likeness, continued).filter(is_shifted);
                 let ancestors = parents.chain(living).flat_map(|it| [&it.id].into_iter().chain(&it.ancestors));
                 origin.ancestors = ancestors.take(ANCESTORS_MAX).copied().collect();
                 origin.handover = predecessors.handover(likeness, origin.since).filter(|_| is_metric);
@@ -324,6 +338,8 @@ impl StoredGroup {
                 let Some((_, replaced)) = same.map(|at| removed.remove(at)) else { continue };
                 (origin.samples_id, origin.first_offset) =
                     (Some(replaced.samples_id().to_owned()), replaced.first_offset);
+            } else if origin.offsets.is_none() {
+                origin.queried = origin.queried.or(old_offset.map(nanos).map(Queried::with_offset));
             }
             origin.first_offset = origin.first_offset.or(old_offset.filter(|_| rule.is_recording).map(nanos));
         }

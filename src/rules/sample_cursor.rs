@@ -8,6 +8,7 @@ use std::iter::repeat;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use crate::query_offset::Queried;
 use crate::rule::Rule;
 use crate::stored::Checkpoint;
 
@@ -53,7 +54,8 @@ pub struct SampleCursor {
 impl SampleCursor {
     /// `has_deleted_rules` says that the metric may have samples from before its `rules` began.
     pub fn new(rules: Vec<Arc<Rule>>, has_deleted_rules: bool, checkpoint: Checkpoint, now: i64) -> Self {
-        let of_rules = rules.iter().map(|rule| checkpoint.resume(&rule.origin, rule.query_offset));
+        let offset = |rule: &Rule| Queried::of(rule, None).offset.max(rule.query_offset);
+        let of_rules = rules.iter().map(|rule| checkpoint.resume(&rule.origin, offset(rule)));
         let sent = of_rules.chain(has_deleted_rules.then_some(checkpoint.through)).min().unwrap_or(now);
         Self {
             rules,

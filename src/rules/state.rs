@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::alerts::{Alert, Change, Transition};
 use crate::matches::advance;
+use crate::query_offset::Queried;
 use crate::records::is_deleted;
 use crate::rule::RuleIdentity;
 use crate::silence::Silence;
@@ -57,6 +58,9 @@ pub struct RuleState {
     pub generation: u64,
     /// The time of the last stored evaluation.
     pub evaluated_at: i64,
+    /// Set once a metric rule's `query_offset` has changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queried: Option<Queried>,
     /// The pending and firing alerts, or those of a match rule's last notification.
     pub alerts: Vec<Alert>,
     /// A match rule's next offset in each shard.
@@ -96,6 +100,8 @@ pub struct Evaluated {
     pub at: i64,
     pub alerts: Vec<Alert>,
     pub offsets: Option<Vec<u64>>,
+    /// `None` keeps that of the state.
+    pub queried: Option<Queried>,
     pub transitions: Vec<Transition>,
 }
 
@@ -110,6 +116,7 @@ impl RuleState {
             rule,
             generation: 0,
             evaluated_at: 0,
+            queried: None,
             alerts: Vec::new(),
             offsets: None,
             notified_at: 0,
@@ -202,9 +209,10 @@ impl RuleState {
         receivers: &[&str],
         room: usize,
     ) -> Result<Vec<Notification>, StateTooLarge> {
-        let Evaluated { at, alerts, offsets, transitions } = evaluated;
+        let Evaluated { at, alerts, offsets, queried, transitions } = evaluated;
         let previous = self.generation;
         (self.evaluated_at, self.alerts, self.offsets) = (at, alerts, offsets);
+        self.queried = queried.or(self.queried);
         // A chat message shows only the changed alerts, so those that it has never shown need a reminder of their own.
         let hides = |silence: Silence| self.firing().filter_map(|alert| alert.fired_at).any(|at| silence.covers(at));
         let has_unannounced = self.ended_silence(at).is_some_and(hides) || self.has_new_receiver(receivers);
@@ -303,7 +311,7 @@ impl RuleState {
     pub fn ended(&self, at: i64) -> Evaluated {
         let alerts = self.alerts.iter().filter(|alert| alert.matched.is_none());
         let transitions = alerts.map(|alert| Transition::end(alert.clone(), at)).collect();
-        Evaluated { at, alerts: Vec::new(), offsets: self.offsets.clone(), transitions }
+        Evaluated { at, alerts: Vec::new(), offsets: self.offsets.clone(), queried: None, transitions }
     }
 
     /// Returns the change that raises the alert of a rule that keeps failing, or without `failure` ends it. `None` if it is so already.
@@ -318,7 +326,8 @@ impl RuleState {
             (None, None) | (Some(_), Some(_)) => return None,
         };
         // The evaluations that have failed may still be made up for.
-        Some(Evaluated { at: self.evaluated_at, alerts, offsets: self.offsets.clone(), transitions: vec![transition] })
+        let (at, offsets) = (self.evaluated_at, self.offsets.clone());
+        Some(Evaluated { at, alerts, offsets, queried: None, transitions: vec![transition] })
     }
 
     /// Forgets the alerts and transitions that delete requests cover. Returns true if there were any.

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use crate::lineage::{Handover, Lineage};
+use crate::query_offset::Queried;
 use crate::silence::Silence;
 use crate::spec::{GroupSpec, RuleSpec};
 
@@ -51,6 +52,9 @@ pub struct RuleOrigin {
     /// The `query_offset` with which that id began, if it has changed since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_offset: Option<i64>,
+    /// What holds until the state of a metric rule says otherwise, if the rule or a predecessor had another `query_offset`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queried: Option<Queried>,
     /// Set if the rule has predecessors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherited: Option<Lineage>,

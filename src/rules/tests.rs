@@ -48,7 +48,7 @@ fn evaluate(state: &mut RuleState, rule: &Rule, minute: i64, apps: &[&str]) -> V
     let (mut alerts, at) = (state.alerts.clone(), minute * MINUTE);
     let transitions = advance(&mut alerts, rule, at, samples(apps), &External::default()).unwrap();
     let changes = transitions.iter().map(|transition| transition.change).collect();
-    state.record(Evaluated { at, alerts, offsets: None, transitions }, &["ops"], usize::MAX).unwrap();
+    state.record(Evaluated { at, alerts, transitions, ..Evaluated::default() }, &["ops"], usize::MAX).unwrap();
     changes
 }
 
@@ -67,7 +67,7 @@ fn a_new_chat_receiver_learns_of_an_earlier_alert_although_another_fires_at_that
     let mut state = RuleState::new(rule.identity.clone());
     let (mut alerts, at) = (Vec::new(), MINUTE);
     let transitions = advance(&mut alerts, &rule, at, samples(&["a"]), &External::default()).unwrap();
-    state.record(Evaluated { at, alerts, offsets: None, transitions }, &["old"], usize::MAX).unwrap();
+    state.record(Evaluated { at, alerts, transitions, ..Evaluated::default() }, &["old"], usize::MAX).unwrap();
     evaluate(&mut state, &rule, 2, &["a", "b"]);
     state.acknowledge(&Destination::Receiver("ops".into()), 2);
     assert!(statuses(&state, ReceiverKind::Slack).iter().any(|(app, _)| app == "a"));
@@ -180,7 +180,7 @@ fn a_receiver_that_is_taken_off_a_rule_learns_only_the_end_of_the_alerts_that_it
         state.acknowledge(&ops, u64::MAX);
         let (mut alerts, at) = (state.alerts.clone(), minute * MINUTE);
         let transitions = advance(&mut alerts, &rule, at, samples(apps), &External::default()).unwrap();
-        state.record(Evaluated { at, alerts, offsets: None, transitions }, &["new"], usize::MAX).unwrap();
+        state.record(Evaluated { at, alerts, transitions, ..Evaluated::default() }, &["new"], usize::MAX).unwrap();
         assert_eq!(statuses(&state, ReceiverKind::Webhook), expected, "{minute}");
     }
     assert!(state.former.is_empty());
@@ -809,6 +809,52 @@ fn a_sample_time_keeps_its_key_whatever_becomes_of_the_offset() {
     // This is also the key that 0.2.0 gives it.
     assert_eq!(key(&first, 11 * MINUTE), format!("samples-{}-{}", first.origins[0].id, 11 * MINUTE));
     assert_eq!(key(&last, 13 * MINUTE), key(&first, 11 * MINUTE));
+}
+
+/// Evaluates a rule with `for: 3m` each minute under the offset of that minute, in which a `.` is an outage. Its query finds something in
+/// the minutes 22 to 25. Returns the minutes that it has queried, and the state.
+fn evaluate_with_offsets(offsets: &str, is_moved: bool) -> (Vec<i64>, RuleState) {
+    let (mut stored, mut state, mut through, mut queried) = (None::<StoredGroup>, None::<RuleState>, 0, Vec::new());
+    let start = Schedule::new(&owned("{name: g, rules: []}").key(), Duration::from_secs(60)).after(0);
+    for (minute, offset) in (20..).zip(offsets.chars()).filter(|(_, offset)| *offset != '.') {
+        let now = start + minute * MINUTE;
+        let group =
+            owned(&format!("{{name: g, query_offset: {offset}m, rules: [{{alert: A, expr: '{COUNT}', for: 3m}}]}}"));
+        let old = stored.take();
+        let mut new = StoredGroup::new(group, old.as_ref().filter(|_| !is_moved), now - 1, vec![None]);
+        let left = |old| Predecessor::of(&Rule::all_of(old).unwrap()[0], state.as_ref(), through, None, now);
+        let removed = old.iter().filter(|_| is_moved).map(left).collect();
+        new.take_over(old.as_ref().filter(|_| !is_moved), &Predecessors { removed, ..Predecessors::default() });
+        let rule = Rule::all_of(stored.insert(new)).unwrap().remove(0);
+        let state = state.get_or_insert_with(|| RuleState::new(rule.identity.clone()));
+        let mut last = state.continues_after(&rule, through.max(rule.origin.lineage().first));
+        let mut evaluated = state.unchanged(&rule);
+        while rule.schedule.after(last) <= now {
+            last = rule.schedule.after(last);
+            let minute = (last - rule.query_offset - start) / MINUTE;
+            let found = samples(if (22..=25).contains(&minute) { &["a"] } else { &[] });
+            let changes = advance(&mut evaluated.alerts, &rule, last, found, &External::default());
+            evaluated.transitions.extend(changes.unwrap());
+            queried.push(minute);
+        }
+        through = now;
+        state.record(state.complete(&rule, evaluated, (last, through)), &["ops"], usize::MAX).unwrap();
+    }
+    (queried, state.unwrap())
+}
+
+#[test]
+fn a_rule_queries_each_time_once_and_alerts_alike_whatever_becomes_of_its_offset() {
+    let schedules = ["9999999990", "0000555555550", "5555555500", "0009930000", "333...00055550", "000.9...0"];
+    for (offsets, is_moved) in schedules.into_iter().flat_map(|offsets| [(offsets, false), (offsets, true)]) {
+        let (queried, state) = evaluate_with_offsets(offsets, is_moved);
+        assert_eq!(queried, Vec::from_iter(queried[0]..20 + offsets.len() as i64), "{offsets} {is_moved}");
+        let transitions = Vec::from_iter(state.outbox.iter().flat_map(|it| &it.transitions));
+        let changes = Vec::from_iter(transitions.iter().map(|it| it.change));
+        assert_eq!(changes, [Change::Pending, Change::Firing, Change::Resolved], "{offsets} {is_moved}");
+        assert!(transitions.is_sorted_by(|one, next| one.at < next.at), "{offsets} {is_moved}");
+        assert_eq!(state.queried.and_then(|it| it.through), None);
+    }
 }
 
 #[test]

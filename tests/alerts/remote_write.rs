@@ -135,11 +135,19 @@ async fn a_series_ends_with_its_own_group_and_not_with_another_that_records_the_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_longer_query_offset_stores_no_sample_twice() {
-    let (world, rules) = (single_node("").await, [json!({"record": "one", "expr": "vector(1)"})]);
-    world.put_group(1, &group("g", &rules)).await;
-    stored_through(&world, 1, "one", now() + 3 * SECOND).await;
-    world.put_group(1, &json!({"name": "g", "interval": "1s", "query_offset": "2s", "rules": rules})).await;
-    let times = stored_through(&world, 1, "one", now()).await;
-    assert!(has_no_gap(&times), "{times:?}");
+#[ignore = "needs Prometheus 2.42 or later; see CONTRIBUTING.md"]
+async fn every_time_has_one_sample_whatever_becomes_of_the_query_offset() {
+    let (ports, _reserved) = reserve_ports(1).unwrap();
+    let prometheus = Prometheus { address: format!("127.0.0.1:{}", ports[0]) };
+    let world = single_node(&prometheus.table()).await;
+    let _process = prometheus.start(&world);
+    let rules = [json!({"record": "one", "expr": "vector(1)"})];
+    for (offset, awaited) in [(5, -4), (0, 1), (3, 1)] {
+        let group = json!({"name": "g", "interval": "1s", "query_offset": format!("{offset}s"), "rules": rules});
+        world.put_group(1, &group).await;
+        let through = now() + awaited * SECOND;
+        let stored = stored_through(&world, 1, "one", through).await;
+        let sent = prometheus.times_through("one", through).await;
+        assert!(has_no_gap(&stored) && has_no_gap(&sent), "{offset}: {stored:?} {sent:?}");
+    }
 }

@@ -289,7 +289,7 @@ async fn remind(term: Arc<Term>, rule: Arc<Rule>) {
         |state: &RuleState| state.has_new_receiver(&config.cluster.alerts.selected(&rule.tenant, &rule.receivers));
     if let Some(RuleState { generation, evaluated_at: at, alerts, offsets, .. }) = term.state(rule).ok().filter(is_due)
     {
-        drop(term.record(rule, generation, Evaluated { at, alerts, offsets, transitions: Vec::new() }).await);
+        drop(term.record(rule, generation, Evaluated { at, alerts, offsets, ..Evaluated::default() }).await);
     }
 }
 

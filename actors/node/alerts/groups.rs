@@ -204,9 +204,11 @@ impl AlertsHandle {
         added.for_each(|offsets| offsets.clone_from(&ends));
         let ends = has_endings(cluster).then_some(ends);
         let predecessors = self.predecessors((cluster.catalogue(), table), group, Some(&new), ends.as_deref()).await?;
-        let old = old.cloned();
+        let (old, is_upgrading) = (old.cloned(), cluster.version() < ClusterVersion::RECOVERY);
         let take_over = move || {
             new.take_over(old.as_ref(), &predecessors);
+            // An older evaluator would not note that it has used the new offset, so a later one would shift the rule again.
+            new.origins.iter_mut().filter(|_| is_upgrading).for_each(|origin| origin.queried = None);
             (new, predecessors.removed)
         };
         let (new, rules) = self.compute(&group.tenant, take_over).await?;

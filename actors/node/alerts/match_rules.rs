@@ -130,7 +130,7 @@ async fn store(
     let kept = state.alerts.iter().filter(|alert| is_shown || alert.is_failure());
     let alerts = transitions.iter().map(|transition| &transition.alert).chain(kept).cloned().collect();
     let records = transitions.iter().map(|transition| transition.alert.value as u64).sum();
-    let evaluated = Evaluated { at: now, alerts, offsets: Some(batch.offsets.clone()), transitions };
+    let evaluated = Evaluated { at: now, alerts, offsets: Some(batch.offsets.clone()), queried: None, transitions };
     term.record(&rule.identity, state.generation, evaluated).await?;
     term.metrics().matched.inc_by(records);
     Ok(())

@@ -36,15 +36,17 @@ pub(super) fn progress(term: &Term, rule: &Rule) -> (i64, i64) {
         .unwrap_or((first, rule.schedule.after(first)))
 }
 
-fn set_progress(term: &Term, rule: &Rule, through: i64) {
-    term.alerts
-        .statuses
-        .with(&rule.identity.id, |status| status.progress = Some((through, rule.schedule.after(through))));
+/// The evaluations go on after `last`, which is before `through` while they make up for a shorter `query_offset`.
+fn set_progress(term: &Term, rule: &Rule, (last, through): (i64, i64)) {
+    let next = rule.schedule.after(last.min(through));
+    term.alerts.statuses.with(&rule.identity.id, |status| status.progress = Some((through, next)));
 }
 
 /// Enters a rule's next evaluation, so that no checkpoint passes it.
 pub(super) fn start(term: &Term, rule: &Rule) {
-    set_progress(term, rule, progress(term, rule).0);
+    let through = progress(term, rule).0;
+    let state = rule.origin.queried.and_then(|_| term.state(&rule.identity).ok());
+    set_progress(term, rule, (state.map_or(through, |state| state.continues_after(rule, through)), through));
 }
 
 /// Records that a rule which is being edited has missed nothing, so that a shorter interval does not make up for the past.
@@ -54,7 +56,7 @@ pub(super) fn stop(term: &Term, rule: &Rule, is_removed: bool) {
         // Its status stays until all is delivered, but must not hold back the checkpoint.
         term.alerts.statuses.with(&rule.identity.id, |status| status.progress = None);
     } else if !rule.is_match_rule() && progress(term, rule).1 > now {
-        set_progress(term, rule, now);
+        set_progress(term, rule, (now, now));
     }
 }
 
@@ -71,14 +73,8 @@ async fn store_progress(term: &Term, rules: &[Arc<Rule>]) {
         let at = progress(term, rule).0;
         let state = (at > covered).then(|| term.state(&rule.identity).ok()).flatten();
         let Some(state) = state.filter(|state| at > state.evaluated_at) else { continue };
-        drop(
-            term.record(
-                &rule.identity,
-                state.generation,
-                Evaluated { at, alerts: state.alerts, ..Evaluated::default() },
-            )
-            .await,
-        );
+        let evaluated = state.complete(rule, state.unchanged(rule), (state.continues_after(rule, at), at));
+        drop(term.record(&rule.identity, state.generation, evaluated).await);
     }
 }
 
@@ -92,7 +88,7 @@ async fn recorded_through(term: &Term, group: &[Arc<Rule>], rule: &Arc<Rule>, no
     };
     let earlier = || group.iter().take_while(|it| it.identity.id != own.id);
     let through = |it: &Arc<Rule>| {
-        let (pending, _) = it.schedule.next(progress(term, it).0, now);
+        let (pending, _) = it.schedule.next(progress(term, it).1 - 1, now);
         pending - i64::from(earlier().any(|other| other.identity.id == it.identity.id))
     };
     table.rules_of(&own.tenant).filter(is_awaited).map(through).min()
@@ -108,7 +104,7 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool)
         let (now, mut is_behind, mut awaits_others, mut has_advanced) = (term.alerts.now(), false, false, false);
         for (rule, timeouts) in rules.iter().zip(&mut timeouts) {
             if term.alerts.is_from_wrong_clock(progress(&term, rule).0) {
-                set_progress(&term, rule, now);
+                set_progress(&term, rule, (now, now));
             }
             let next = progress(&term, rule).1;
             let waits_until = term.sender_wait(rule, next).filter(|_| next <= now);
@@ -136,7 +132,7 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool)
                     "skipped",
                     ((now - progress(&term, rule).1).max(0) / schedule.interval + 1).cast_unsigned(),
                 );
-                set_progress(&term, rule, now);
+                set_progress(&term, rule, (now, now));
             } else if failure.is_some_and(|failure| failure.is_transient()) {
                 is_behind = true;
             }
@@ -164,12 +160,16 @@ async fn catch_up(term: &Term, rule: &Arc<Rule>, (until, now): (i64, i64)) -> Re
     let (mut state, id) = (term.state(&rule.identity)?, &rule.identity.id);
     state.rule = rule.identity.clone();
     let stored = Some(state.evaluated_at).filter(|at| !term.alerts.is_from_wrong_clock(*at));
-    let mut through = progress(term, rule).0.max(stored.unwrap_or(0));
-    let mut evaluated = Evaluated { alerts: state.alerts.clone(), ..Evaluated::default() };
+    let (through, next) = progress(term, rule);
+    let through = through.max(stored.unwrap_or(0));
+    // Evaluations that have kept timing out are skipped in memory only.
+    let last = state.continues_after(rule, through).max(through.min(next - 1));
+    let mut last = if term.alerts.is_from_wrong_clock(last - rule.query_offset) { through } else { last };
+    let mut evaluated = state.unchanged(rule);
     term.alerts.statuses.with(id, |status| evaluated.alerts.iter_mut().for_each(|alert| status.refresh(alert)));
     let mut outcome = Ok(());
     while evaluated.transitions.len() < TRANSITIONS_PER_COMMIT {
-        let (at, missed) = rule.schedule.next(through, now);
+        let (at, missed) = rule.schedule.next(last, now);
         if at > until || term.sender_wait(rule, at).is_some() {
             break;
         }
@@ -180,25 +180,29 @@ async fn catch_up(term: &Term, rule: &Arc<Rule>, (until, now): (i64, i64)) -> Re
             break;
         }
         term.metrics().evaluated("skipped", missed + u64::from(outcome.is_err()));
-        through = at;
+        last = at;
     }
+    let through = through.max(last.min(until));
+    let evaluated = state.complete(rule, evaluated, (last, through));
     let values = evaluated.alerts.iter().map(|alert| (fingerprint(&alert.labels), alert.value)).collect();
     let config = term.alerts.context.config();
     let receivers = config.cluster.alerts.selected(&rule.identity.tenant, &rule.identity.receivers);
     let is_reminder_due =
         through > state.evaluated_at && (state.needs_reminder(through) || state.has_new_receiver(&receivers));
-    let is_changed = !evaluated.transitions.is_empty() || alerts::differ(&evaluated.alerts, &state.alerts);
+    let is_changed = evaluated.queried.is_some()
+        || !evaluated.transitions.is_empty()
+        || alerts::differ(&evaluated.alerts, &state.alerts);
     // The state outlives a deleted rule until its samples are sent, so that every evaluator knows of them.
     let is_sent =
         rule.spec.is_recording && config.cluster.alerts.sample_receivers_of(&rule.identity.tenant).next().is_some();
     if is_changed || is_reminder_due || is_sent && state.generation == 0 {
-        match term.record(&rule.identity, state.generation, Evaluated { at: through, ..evaluated }).await {
+        match term.record(&rule.identity, state.generation, evaluated).await {
             Err(failure) if failure.is_transient() => return Err(failure),
             recorded => outcome = recorded.and(outcome),
         }
     }
     term.alerts.statuses.with(id, |status| status.values = values);
-    set_progress(term, rule, through);
+    set_progress(term, rule, (last, through));
     outcome
 }
 
