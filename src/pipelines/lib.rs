@@ -9,7 +9,7 @@ mod pace;
 mod record;
 mod stages;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use millpond_base::label::Labels;
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 pub use self::file::PipelineError;
 pub use self::pace::Pace;
 use self::record::{MessageValues, PipelineRecord};
-use self::stages::{ConditionalStage, StageContext, StreamQueries, Verdict, unfold};
+use self::stages::{ConditionalStage, StageContext, StreamQueries, Verdict, unfold, unnest};
 
 /// A tenant's pipeline in the catalogue, where its name is the tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -217,12 +217,15 @@ impl Pipeline {
     ) -> Result<PipelineOutput, RunError> {
         let mut contexts: Vec<_> = self.stages.iter().map(|_| StageContext::new(&self.stages, bounds, pace)).collect();
         let (mut output, mut counts) = (OutputStreams::default(), PipelineCounts::default());
+        let named = BTreeSet::from_iter(self.stages.iter().filter(|_| may_be_split).flat_map(|it| it.named_labels()));
+        let is_spared = |name: &str| self.stages.iter().any(|stage| stage.spares(name));
         for StreamRecords { labels, records } in streams {
             let queries = may_be_split.then(|| StreamQueries::new(&self.stages, labels));
             for sent in records {
                 counts.processed += 1;
                 let mut record = PipelineRecord::new(labels, sent);
                 let unfolded = unfold(&mut record);
+                let nested = if named.is_empty() { Vec::new() } else { unnest(&mut record, &named) };
                 queries.iter().for_each(|queries| queries.recognize(&mut record));
                 let mut failure = None;
                 let is_dropped = self.stages.iter().zip(&mut contexts).zip(1..).any(|((stage, context), number)| {
@@ -238,10 +241,11 @@ impl Pipeline {
                     counts.dropped += 1;
                     continue;
                 }
+                nested.into_iter().for_each(|member| member.nest(&mut record, is_spared));
                 let is_complete = unfolded.is_none_or(|unfolded| unfolded.fold(&mut record));
                 counts.failed += u64::from(failure.is_some() || !is_complete);
                 counts.first_failure = counts.first_failure.or(failure);
-                record.align_respelled_labels(labels, sent, |name| self.stages.iter().any(|stage| stage.spares(name)));
+                record.align_respelled_labels(labels, sent, is_spared);
                 counts.shed += u64::from(sheds && !record.is_unfolded && record.remove_copies(sent));
                 let (labels, record) = record.finish(&mut counts, limits::LINE_BYTES_MAX);
                 output.push(labels, record)?;

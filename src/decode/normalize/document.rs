@@ -17,7 +17,7 @@ use crate::encoding;
 use crate::json::{JsonObjectMembers, JsonText};
 
 /// The limits on the number and size of a document's fields. They leave space for fields added by the protocol and by normalization.
-const FIELDS_MAX: usize = METADATA_FIELDS_MAX - 8;
+pub const FIELDS_MAX: usize = METADATA_FIELDS_MAX - 8;
 const BYTES_MAX: usize = METADATA_BYTES_MAX - (4 << 10);
 
 /// Whether a JSON member's name suggests the record's timestamp or message, with a priority rank. The lowest rank wins, and the first

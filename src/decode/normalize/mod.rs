@@ -27,7 +27,7 @@ mod tests;
 mod time;
 
 pub(crate) use self::document::{DocumentLayout, VAGUE_TIME, flatten_into};
-pub use self::document::{MemberRole, is_vague_message_key, role};
+pub use self::document::{FIELDS_MAX, MemberRole, is_vague_message_key, role};
 pub(crate) use self::kubernetes::stable_tag;
 pub use self::labels::SERVICE_LABELS;
 pub(crate) use self::labels::{SERVICE_NAME, service_of_labels};

@@ -4,6 +4,7 @@ mod drop;
 mod labels;
 mod line_filters;
 mod logql;
+mod nested;
 mod query;
 mod redact;
 mod sample;
@@ -22,6 +23,7 @@ use millpond_decode::protocol::TimestampBounds;
 use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
+pub(crate) use self::nested::unnest;
 use self::query::{Passes, RecordQuery, UNKNOWN};
 pub(crate) use self::split::StreamQueries;
 use self::steps::{Step, StepKind};
@@ -209,6 +211,13 @@ impl ConditionalStage {
 
     pub(crate) fn spares(&self, name: &str) -> bool {
         self.stage.spares(name)
+    }
+
+    /// Returns the fields that it reads, changes or removes, as LogQL spells them.
+    pub(crate) fn named_labels(&self) -> impl Iterator<Item = String> {
+        let steps = self.condition.iter().chain(self.stage.query()).flat_map(|query| &query.steps);
+        let names = steps.flat_map(|step| step.names.iter().chain(&step.targets)).chain(self.stage.fields_read());
+        names.map(|name| field_name(name).into_owned())
     }
 
     pub(crate) fn is_conditional(&self) -> bool {

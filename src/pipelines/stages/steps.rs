@@ -41,7 +41,7 @@ pub(super) struct Step {
     /// The labels that it reads, or the keys that it extracts.
     pub(super) names: Vec<String>,
     /// The labels that `label_format` sets, that a parser gives to those keys, or that `drop` removes whatever their values.
-    targets: Vec<String>,
+    pub(super) targets: Vec<String>,
     /// Whether the targets differ from the names.
     pub(super) renames: bool,
     pub(super) is_json: bool,

@@ -10,7 +10,6 @@ use millpond_base::label::{Labels, field_name};
 use millpond_base::limits::{DOCUMENT_MEMBERS_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX};
 use millpond_base::record::SharedText;
 use millpond_decode::normalize::{TextPairs, unfolded_key};
-use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::unsplit::{Members, decoded};
@@ -91,7 +90,9 @@ impl Unfolded {
             members.extend(field.filter(|(_, value)| !value.is_empty()));
         }
         values.reverse();
-        let mut line = self.document_with(&values);
+        let changed = values.iter().enumerate().filter(|(at, new)| **new != self.values[*at]);
+        let changed = changed.map(|(at, new)| (at, (at == self.message || !new.is_empty()).then_some(new.as_str())));
+        let mut line = self.members.with_values(changed);
         // A new field that does not fit is left out only while its source is sure to be in the document.
         let has_sources = values.iter().zip(&self.values).enumerate().all(|(at, (new, old))| {
             new == old
@@ -100,7 +101,9 @@ impl Unfolded {
         let is_own = |name: &SharedText| self.fields.iter().any(|(own, _)| own == name);
         fields.sort_by_key(|(name, _)| !is_own(name));
         let (count, mut bytes, mut is_complete) = (fields.len(), 0, true);
+        // A parser would have extracted them, and under these names.
         let copies = members.into_iter().rev().filter(|_| output.parsed.has_matched.is_some());
+        let copies = copies.map(|(name, value)| (SharedText::from(&*field_name(name.as_str())), value));
         for (at, field) in fields.into_iter().chain(copies).enumerate() {
             let metadata = &mut output.record.metadata;
             if is_own(&field.0) && at < count
@@ -118,23 +121,5 @@ impl Unfolded {
         output.has_new_names |= output.record.metadata.len() > self.fields.len();
         output.record.line = line.into();
         is_complete
-    }
-
-    /// Returns the document with a value for each member. An empty one removes it.
-    fn document_with(&self, values: &[SharedText]) -> String {
-        let (text, mut document, mut end) = (self.members.document.as_str(), String::new(), 0);
-        for (at, (_, place)) in self.members.places.iter().enumerate().filter(|(at, _)| values[*at] != self.values[*at])
-        {
-            let new = values[at].as_str();
-            let is_list = text[place.clone()].starts_with('[') && serde_json::from_str::<Vec<IgnoredAny>>(new).is_ok();
-            document.push_str(&text[end..place.start]);
-            match new {
-                "" if at != self.message => document.push_str("null"),
-                _ if is_list => document.push_str(new),
-                _ => document.push_str(&Value::from(new).to_string()),
-            }
-            end = place.end;
-        }
-        document + &text[end..]
     }
 }

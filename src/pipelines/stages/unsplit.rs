@@ -1,4 +1,4 @@
-//! The members of a document that is still in the line, because it was too large to split or had no message.
+//! The members of a document that is still in the line or in a field, because it was too large to split or had no message.
 
 use std::ops::Range;
 
@@ -7,6 +7,7 @@ use millpond_base::limits::LABEL_NAME_BYTES_MAX;
 use millpond_base::record::SharedText;
 use millpond_decode::normalize::role;
 use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::Value;
 
 use super::split::is_document;
 use crate::record::PipelineRecord;
@@ -81,6 +82,23 @@ impl Members {
 
     pub(super) fn text(&self, place: &Range<usize>) -> &str {
         &self.document.as_str()[place.clone()]
+    }
+
+    /// Returns the document with new values for the members at these ascending indexes. `None` removes a value.
+    pub(super) fn with_values<'v>(&self, values: impl IntoIterator<Item = (usize, Option<&'v str>)>) -> String {
+        let (text, mut document, mut end) = (self.document.as_str(), String::new(), 0);
+        for (at, new) in values {
+            let place = &self.places[at].1;
+            let is_list =
+                |new| self.text(place).starts_with('[') && serde_json::from_str::<Vec<IgnoredAny>>(new).is_ok();
+            document.push_str(&text[end..place.start]);
+            match new {
+                Some(new) if is_list(new) => document.push_str(new),
+                _ => document.push_str(&Value::from(new).to_string()),
+            }
+            end = place.end;
+        }
+        document + &text[end..]
     }
 
     /// Returns the value of the member that LogQL spells as `label`, as the document has it.

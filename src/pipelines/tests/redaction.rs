@@ -673,7 +673,7 @@ fn a_name_of_several_words_is_also_a_path_wherever_the_document_is() {
         r#"[{"score":NaN,"creditCard": [{"x":{"cvc":"1"}}, {"cvc": "<>"}, "cvc"],"cvc":"2"}]"#,
         r#"paid body="{\"card\":{\"note\":\"}\",\"cvc\":\"<>\"}}" ok"#,
         r#"{"Карта":{"код":"<>"},"код":"1"}"#,
-        r#"{'card': {'cvc': '<>'}} {"a":{"c":"1","b":{"c":"<>"#,
+        r#"{'card': {'holder': "O'Brien", 'cvc': '<>'}} {"a":{"c":"1","b":{"c":"<>"#,
     ] {
         assert_eq!(redacted(&pipeline, &line.replace("<>", "987")), line.replace("<>", "#"));
     }

@@ -510,3 +510,30 @@ fn a_filter_destroys_no_raw_line_that_it_would_keep_once_split() {
         assert_eq!((only_line(&output).is_some(), output.1.failed), (is_kept, is_kept.into()), "{query} {line}");
     }
 }
+
+#[test]
+fn the_members_of_an_object_that_was_not_flattened_are_filtered_changed_and_redacted_like_fields() {
+    let members = |count: usize| String::from_iter((0..count).map(|at| format!(r#""m{at}":1,"#)));
+    for width in [0, 115] {
+        let user = format!(r#"{{{}"role":"admin","ssn":"6789"}}"#, members(10));
+        let document = format!(r#"{{"message":"paid",{}"user":{user},"cards":[{{"cvc":"987"}}]}}"#, members(width));
+        for (stage, present, absent) in [
+            ("kind='logql', query='| json | user_role=`admin`'", "6789", "REDACTED"),
+            ("kind='drop', match='| user_role!=`admin`'", "admin", "REDACTED"),
+            ("kind='logql', query='| json | drop user_ssn'", "admin", "6789"),
+            ("kind='logql', query='| keep user_role'", "admin", "6789"),
+            ("kind='logql', query='| label_format user_ssn=`{{ trunc 2 .user_ssn }}-`'", "67-", "6789"),
+            ("kind='labels', names=['user_role']", r#"user_role="admin""#, "REDACTED"),
+            ("kind='redact', fields=['user.ssn'], match='| user_role=`admin`'", "admin", "6789"),
+            ("kind='redact', fields=['cards.cvc']", "6789", "987"),
+        ] {
+            let stored = shown(&run_decoded(&format!("{{{stage}}}"), &document)).concat();
+            assert!(stored.contains(present) && !stored.contains(absent), "{stage}: {stored}");
+        }
+        assert!(shown(&run_decoded("{kind='logql', query='| user_role=`guest`'}", &document)).is_empty());
+    }
+    let both = [("user.ssn", "6789"), ("user", r#"{"id":7,"ssn":"6789"}"#)];
+    let options = RunOptions { may_be_split: true, sheds: false };
+    let output = pipeline("{kind='logql', query='| drop user_ssn'}").run(&stream(&["paid"], &both), &BOUNDS, options);
+    assert!(shown(&output.unwrap())[0].ends_with(r#"| user={"id":7,"ssn":null}"#));
+}

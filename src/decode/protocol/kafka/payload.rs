@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millpond_base::consumer::TopicFormat;
-use millpond_base::label::{Labels, SERVICE_LABEL, sent_name};
+use millpond_base::label::{Labels, SERVICE_LABEL, field_name, sent_name};
 use millpond_base::limits::JSON_DEPTH_MAX;
 use millpond_base::matcher::{LabelMatchOp, Matcher};
 use millpond_base::record::{SharedText, StreamRecords};
@@ -165,20 +165,23 @@ fn add_logs(value: &Bytes, collector: &mut RecordCollector<'_>) -> Result<Option
 /// Returns false if the value is not a JSON object. Over HTTP, the default service is the index, which is named after the Beat.
 fn add_event(value: &Bytes, topic: &SharedText, collector: &mut RecordCollector<'_>) -> Result<bool, ProtocolError> {
     let Some(document) = JsonObjectMembers::read(value) else { return Ok(false) };
+    let metadata = document.position("@metadata").and_then(|at| document.0[at].1.members());
     let mut record = elasticsearch::record_of(document, collector);
-    record.service = Some(record.get("@metadata.beat").unwrap_or(topic).clone());
+    // A wide event leaves no capacity to flatten that object.
+    let beat = record.get("@metadata.beat").or_else(|| metadata.as_ref()?.get("beat"));
+    record.service = Some(beat.unwrap_or(topic).clone());
     collector.add(Ok(record)).map(|_| true)
 }
 
 fn beats_event(record: &StoredRecord<'_>) -> Vec<u8> {
-    // An event without a message is stored whole. It may have gained fields since, but only a split one has `@metadata` among them.
+    // An event that is large or has no message is stored whole. It may have gained fields since, but only a split one has `@metadata` among them.
     let has_fields = record.sent_fields().any(|(name, _)| name.as_bytes() != ORIGINAL_TIMESTAMP.as_bytes());
     let is_split = record.sent_fields().any(|(name, _)| name.starts_with("@metadata"));
     let is_event = |members: BTreeMap<String, IgnoredAny>| {
         members.contains_key("@timestamp") && (!has_fields || members.contains_key("@metadata"))
     };
     if !is_split && serde_json::from_str(record.line).is_ok_and(is_event) {
-        return record.line.into();
+        return if has_fields { with_new_fields(record) } else { record.line.into() };
     }
     let mut event = Map::new();
     event.insert("@timestamp".to_owned(), to_rfc3339(record.timestamp).to_string().into());
@@ -192,6 +195,25 @@ fn beats_event(record: &StoredRecord<'_>) -> Vec<u8> {
         }
     }
     Value::from(event).to_string().into()
+}
+
+/// Returns an event that is stored whole, with the fields that a pipeline has made besides its members.
+fn with_new_fields(record: &StoredRecord<'_>) -> Vec<u8> {
+    let event: Value = serde_json::from_str(record.line).unwrap_or_default();
+    let is_new = |(name, _): &(&str, &str)| {
+        name.as_bytes() != ORIGINAL_TIMESTAMP.as_bytes() && !has_member(&event, &field_name(name))
+    };
+    let (members, end) = record.line.split_at(record.line.rfind('}').unwrap_or(0));
+    let member = |(name, value)| format!(",{}:{}", Value::from(name), Value::from(value));
+    [members, &String::from_iter(record.sent_fields().filter(is_new).map(member)), end].concat().into()
+}
+
+/// Returns true if an object has a value that LogQL spells as `label`.
+fn has_member(object: &Value, label: &str) -> bool {
+    object.as_object().into_iter().flatten().any(|(key, value)| match label.strip_prefix(&*field_name(key)) {
+        Some("") => !value.is_null(),
+        rest => rest.and_then(|rest| rest.strip_prefix('_')).is_some_and(|rest| has_member(value, rest)),
+    })
 }
 
 /// Adds a member at the path of its dotted name, unless that has a value. Where a value is in the way, the rest of the name stays one key.

@@ -334,3 +334,17 @@ fn neither_a_name_nor_a_list_nests_an_event_beyond_what_can_be_read() {
     let (_, again) = payloads(TopicFormat::Beats, &[&consumed(Payload::Beats, &stored)]).unwrap().remove(0);
     assert_eq!(again.line.as_str(), "paid");
 }
+
+#[test]
+fn a_wide_event_has_the_service_of_its_beat_and_its_consumer_gets_the_fields_that_it_has_gained() {
+    let members = String::from_iter((0..150).map(|at| format!(r#""m{at}":1,"#)));
+    let event =
+        format!(r#"{{{members}"@timestamp":"2027-01-15T08:00:00Z","@metadata":{{"beat":"b"}},"user":{{"id":null}}}}"#);
+    let mut stored = payloads(TopicFormat::Beats, &[event.as_bytes()]).unwrap().remove(0);
+    assert!(stored.0.contains(&("service_name".to_owned(), "b".to_owned())), "{:?}", stored.0);
+    stored.1.metadata.extend([("_metadata_beat", "b"), ("m7", "1"), ("uid", "7")].map(|(a, b)| (a.into(), b.into())));
+    assert_eq!(
+        String::from_utf8(consumed(Payload::Beats, &stored)).unwrap(),
+        event.replace("null}", r#"null},"uid":"7""#)
+    );
+}

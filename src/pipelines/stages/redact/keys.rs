@@ -194,6 +194,8 @@ impl SecretKeys {
             let mut pairs = SecretPairs::of_raw_headers();
             self.words(value).for_each(|key| pairs.find(value, &key, spans));
         }
+        let nested = self.paths.keys_of_field(name, value, |path| self.is_in_name(path));
+        spans.extend(named_values(value, nested.into_iter()).map(|(_, value)| value));
     }
 
     pub(super) fn find(&self, text: &[u8], spans: &mut Vec<Range<usize>>) {

@@ -25,36 +25,56 @@ impl SecretPaths {
     pub(super) fn keys(&self, text: &[u8], is_secret: impl Fn(&[u8]) -> bool) -> Vec<Range<usize>> {
         let (mut keys, mut end) = (Vec::new(), 0);
         for bracket in memchr::memchr2_iter(b'{', b'[', text).take_while(|_| !self.parents.is_empty()) {
-            if let Some((name, quote)) = (bracket >= end).then(|| self.parent(&text[..bracket])).flatten() {
-                end = walk(text, bracket + 1, (name, quote), |path, key| {
-                    keys.extend(is_secret(&path[path.len().saturating_sub(PATH_BYTES_MAX)..]).then_some(key));
-                });
+            if let Some(name) = (bracket >= end).then(|| self.parent(key_before(&text[..bracket])?)).flatten() {
+                end = walk(text, bracket + 1, name, &is_secret, &mut keys);
             }
         }
         keys
     }
 
-    /// Returns the key that ends the text and the spelling of its quote, if a secret path may begin with it.
-    fn parent<'t>(&self, text: &'t [u8]) -> Option<(&'t [u8], &'t [u8])> {
-        let quoted = text.trim_ascii_end().strip_suffix(b":")?.trim_ascii_end();
-        let escaped = quoted.strip_suffix(b"\"").or_else(|| quoted.strip_suffix(b"'"))?;
-        let end = escaped.iter().rposition(|byte| *byte != b'\\')? + 1;
+    /// Like [`Self::keys`], for the paths that begin in the name of a field.
+    pub(super) fn keys_of_field(
+        &self,
+        name: &[u8],
+        value: &[u8],
+        is_secret: impl Fn(&[u8]) -> bool,
+    ) -> Vec<Range<usize>> {
+        let mut keys = Vec::new();
+        if matches!(value, [b'{' | b'[', ..]) && self.parent(name).is_some() {
+            walk(value, 1, name, is_secret, &mut keys);
+        }
+        keys
+    }
+
+    /// Returns the name that ends the text, if a secret path may go on after it.
+    fn parent<'t>(&self, text: &'t [u8]) -> Option<&'t [u8]> {
         let is_last = |word: &&String| {
-            let last = &text[end.saturating_sub(word.len())..end];
+            let last = &text[text.len().saturating_sub(word.len())..];
             last.eq_ignore_ascii_case(word.as_bytes())
                 || !word.is_ascii() && str::from_utf8(last).is_ok_and(|last| last.to_lowercase() == **word)
         };
-        let word = self.parents.iter().filter(is_last).map(String::len).max()?.min(end);
-        Some((&text[start_of_name(text, end - word)..end], &quoted[end..]))
+        let word = self.parents.iter().filter(is_last).map(String::len).max()?;
+        Some(&text[start_of_name(text, text.len().saturating_sub(word))..])
     }
 }
 
-/// Visits the path and the key of each member in the object or list whose content starts at `at`. Returns its end.
+/// Returns the text up to the end of the quoted key whose value follows it.
+fn key_before(text: &[u8]) -> Option<&[u8]> {
+    let [escaped @ .., b'"' | b'\''] = text.trim_ascii_end().strip_suffix(b":")?.trim_ascii_end() else { return None };
+    Some(without_backslashes(escaped))
+}
+
+fn without_backslashes(text: &[u8]) -> &[u8] {
+    &text[..text.iter().rposition(|byte| *byte != b'\\').map_or(0, |last| last + 1)]
+}
+
+/// Adds the keys with a secret path in the object or list `name`, whose content starts at `at`. Returns its end.
 fn walk(
     text: &[u8],
     mut at: usize,
-    (name, quote): (&[u8], &[u8]),
-    mut visit: impl FnMut(&[u8], Range<usize>),
+    name: &[u8],
+    is_secret: impl Fn(&[u8]) -> bool,
+    keys: &mut Vec<Range<usize>>,
 ) -> usize {
     let (mut path, mut parents) = (name.to_vec(), vec![name.len()]);
     while let Some((&parent, &byte)) = parents.last().zip(text.get(at)) {
@@ -65,14 +85,15 @@ fn walk(
                 parents.pop();
                 path.truncate(parents.last().copied().unwrap_or(0));
             }
-            _ if text[..at].ends_with(quote) => {
+            b'"' | b'\'' => {
+                let quote = &text[without_backslashes(&text[..at - 1]).len()..at];
                 let string = at..end_of_quoted(text, at, quote).min(text.len());
                 at = (string.end + quote.len()).min(text.len());
                 if text[at..].trim_ascii_start().starts_with(b":") {
                     path.truncate(parent);
                     path.push(b'.');
                     path.extend(&text[string.clone()]);
-                    visit(&path, string);
+                    keys.extend(is_secret(&path[path.len().saturating_sub(PATH_BYTES_MAX)..]).then_some(string));
                 }
             }
             _ => {}
