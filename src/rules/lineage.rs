@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::query_offset::Queried;
 use crate::rule::Rule;
+use crate::schedule::Schedule;
 use crate::silence::Silence;
 use crate::spec::RuleSpec;
 use crate::state::{Ending, RuleState};
@@ -102,6 +103,9 @@ pub struct Predecessor {
     ancestors: Vec<u64>,
     lineage: Lineage,
     queried: Option<Queried>,
+    /// Set if a metric rule has missed no evaluation.
+    #[serde(default)]
+    is_punctual: bool,
     /// Where a match rule stops reading.
     offsets: Option<Vec<u64>>,
     /// When it has last notified.
@@ -119,11 +123,11 @@ impl Predecessor {
     pub fn of(rule: &Rule, state: Option<&RuleState>, through: i64, ends: Option<&[u64]>, now: i64) -> Self {
         let Rule { origin, likeness, .. } = rule;
         let stored = state.map_or(origin.lineage().first, |state| state.resumes_at(origin));
-        let first = match stored.max(through) {
-            _ if rule.is_match_rule() => ends.map_or(stored, |_| now),
-            // A successor with a shorter interval does not make up for the past.
-            through if rule.schedule.after(through) > now => now,
-            through => through,
+        let through = stored.max(through);
+        let first = match ends {
+            _ if !rule.is_match_rule() => rule.schedule.at_or_before(through).max(stored),
+            Some(_) => now,
+            None => stored,
         };
         Self {
             id: ancestor_key(&origin.id),
@@ -132,6 +136,7 @@ impl Predecessor {
             ancestors: origin.ancestors.clone(),
             lineage: Lineage { first, ..origin.lineage() },
             queried: (!rule.is_match_rule()).then(|| Queried::of(rule, state)),
+            is_punctual: !rule.is_match_rule() && rule.schedule.after(through) > now,
             offsets: origin.offsets.as_ref().map(|first| match (ends, state) {
                 (Some(ends), _) => ends.to_vec(),
                 (None, Some(state)) => state.position(origin),
@@ -163,12 +168,13 @@ impl Predecessor {
             && (own.name == other.name || own.query == other.query || self.ancestors.contains(&earlier.id))
     }
 
-    fn leave_to(&self, origin: &mut RuleOrigin) {
+    fn leave_to(&self, origin: &mut RuleOrigin, schedule: Schedule) {
         if let (Some(own), Some(earlier)) = (&origin.offsets, &self.offsets) {
             // A shard that was added meanwhile is left out, and so read from its start.
             origin.offsets = Some(own.iter().zip(earlier).map(|(own, earlier)| *own.min(earlier)).collect());
         }
-        origin.inherited = Some(origin.lineage().join(self.lineage));
+        let first = if self.is_punctual { schedule.follow(self.lineage.first, self.at) } else { self.lineage.first };
+        origin.inherited = Some(origin.lineage().join(Lineage { first, ..self.lineage }));
     }
 }
 
@@ -240,7 +246,15 @@ impl Predecessors {
             }
         });
         let rank = |(it, is_gone): &(&Predecessor, bool)| {
-            (it.likeness.settings != new.settings, it.likeness.name != new.name, !is_gone, Reverse(it.at))
+            // A metric rule's alerts and samples have its name, whatever its group.
+            let is_renamed = it.likeness.name != new.name;
+            (
+                is_renamed && it.offsets.is_none(),
+                it.likeness.settings != new.settings,
+                is_renamed,
+                !is_gone,
+                Reverse(it.at),
+            )
         };
         let best = candidates.iter().map(rank).min();
         candidates.into_iter().filter(|it| Some(rank(it)) == best).map(|(it, _)| it).collect()
@@ -255,12 +269,20 @@ impl Predecessors {
         self.removed.iter().filter(move |_| keeps_selector).chain(namesakes).filter(|it| it.offsets.is_some())
     }
 
-    /// Returns how far the rules that a new one continues have queried. Of another name, one that stays goes on by itself.
-    fn queried<'a>(&self, new: Likeness, continued: impl Iterator<Item = &'a Predecessor>) -> Option<Queried> {
-        let replaced = continued.filter(|it| it.likeness.name == new.name || !self.others.contains(it));
+    /// Returns how far the rules that a new one continues have queried, unless its own `offset` tells that. One of another name that stays
+    /// may be unrelated, so it does not make the new one pause.
+    fn queried<'a>(
+        &self,
+        new: Likeness,
+        offset: i64,
+        continued: impl Iterator<Item = &'a Predecessor>,
+    ) -> Option<Queried> {
+        let is_replaced = |it: &Predecessor| it.likeness.name == new.name || !self.others.contains(it);
+        let all = continued.filter_map(|it| Some((it, it.queried?)));
+        let all = all.filter(|(it, queried)| queried.offset >= offset || is_replaced(it));
         let last = |it: &Predecessor, queried: Queried| queried.through.unwrap_or(it.lineage.first - queried.offset);
-        let all = replaced.filter_map(|it| Some((it, it.queried?)));
-        all.min_by_key(|(it, queried)| (it.likeness.query != new.query, last(it, *queried))).map(|(_, queried)| queried)
+        let (_, earliest) = all.min_by_key(|(it, queried)| (it.likeness.query != new.query, last(it, *queried)))?;
+        (earliest != Queried::with_offset(offset)).then_some(earliest)
     }
 
     /// Returns the handover of the alerts that a new metric rule would otherwise raise anew. A rule with its query alerts in its place
@@ -294,6 +316,7 @@ impl StoredGroup {
     /// Links the rules that `old` lacks to their predecessors: those with their query, and those that they replace.
     pub fn take_over(&mut self, old: Option<&Self>, predecessors: &Predecessors) {
         let OwnedGroup { selector, spec, .. } = &self.group;
+        let schedule = Schedule::new(&self.group.key(), spec.effective_interval());
         let old = old.filter(|old| old.group.selector == *selector);
         let earlier = old.into_iter().flat_map(|old| old.group.spec.rules.iter().zip(&old.origins));
         let (kept, mut removed): (Vec<_>, Vec<_>) = earlier.partition(|(_, it)| self.has_rule(&it.id));
@@ -325,9 +348,8 @@ impl StoredGroup {
                 let continued = parents.clone().filter(|it| is_metric || it.at >= origin.since || has_gap(it));
                 let continued = Vec::from_iter(continued);
                 let continued = replaced.clone().filter(|_| is_metric).chain(continued);
-                continued.clone().for_each(|it| it.leave_to(origin));
-                let is_shifted = |it: &Queried| is_metric && *it != Queried::with_offset(nanos(spec.query_offset));
-                origin.queried = predecessors.queried(likeness, continued).filter(is_shifted);
+                continued.clone().for_each(|it| it.leave_to(origin, schedule));
+                origin.queried = predecessors.queried(likeness, nanos(spec.query_offset), continued);
                 let ancestors = parents.chain(living).flat_map(|it| [&it.id].into_iter().chain(&it.ancestors));
                 origin.ancestors = ancestors.take(ANCESTORS_MAX).copied().collect();
                 origin.handover = predecessors.handover(likeness, origin.since).filter(|_| is_metric);

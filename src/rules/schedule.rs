@@ -32,6 +32,12 @@ impl Schedule {
         self.at_or_before(time).saturating_add(self.interval)
     }
 
+    /// Returns the time after which it goes on, in the place of a schedule that had missed nothing by `now` and was `last` evaluated then.
+    /// No two evaluations are further apart than the longer interval, and a shorter one makes up for at most one.
+    pub fn follow(&self, last: i64, now: i64) -> i64 {
+        last.max(now.saturating_sub(self.interval))
+    }
+
     /// Returns the next evaluation of a rule that is done through `through`, and the number that are too old to make up for. The most
     /// recent one is never skipped.
     pub fn next(&self, through: i64, now: i64) -> (i64, u64) {

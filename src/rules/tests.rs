@@ -643,9 +643,28 @@ fn a_rule_continues_those_that_it_replaces_or_whose_query_and_selector_it_has() 
         new.take_over(Some(&old), &Predecessors { removed, others: others.concat(), earlier: Vec::new() });
         Vec::from_iter(new.origins.iter().map(|origin| (origin.lineage().since, origin.lineage().first)))
     };
-    assert_eq!(lineages(&[("B", "vector(2)")], left_by(&old, 70 * MINUTE, now)), [(MINUTE, 70 * MINUTE)]);
+    let last = |minute| Rule::all_of(&old).unwrap()[0].schedule.at_or_before(minute * MINUTE);
+    assert_eq!(lineages(&[("B", "vector(2)")], left_by(&old, 70 * MINUTE, now)), [(MINUTE, last(70))]);
     let added = [("A", "vector(1)"), ("B", "vector(2)"), ("X", "vector(3)"), ("D", "vector(4)"), ("E", "vector(5)")];
-    assert_eq!(lineages(&added, Vec::new()), [(MINUTE, MINUTE), (now, now), (5, 80 * MINUTE), (now, now), (6, now)]);
+    assert_eq!(lineages(&added, Vec::new()), [(MINUTE, MINUTE), (now, now), (5, last(80)), (now, now), (6, last(90))]);
+}
+
+#[test]
+fn a_moved_rule_goes_on_from_its_own_last_evaluation_although_a_rule_of_its_new_group_has_its_query() {
+    let group = |head: &str, name: &str, since| {
+        let spec = format!("{{{head}, rules: [{{alert: {name}, expr: vector(1)}}]}}");
+        StoredGroup::new(owned(&spec), None, since, vec![None])
+    };
+    let (now, old) = (90 * MINUTE, group("name: slow, query_offset: 5m", "A", 0));
+    let last = Rule::all_of(&old).unwrap()[0].schedule.at_or_before(now);
+    for (head, first) in [("name: fast", last), ("name: fast, interval: 1s", last.max(now - MINUTE / 60))] {
+        let others = [left_by(&old, now, now), left_by(&group(head, "B", 0), now, now)].concat();
+        let mut new = group(head, "A", now);
+        new.take_over(None, &Predecessors { others, ..Predecessors::default() });
+        let rule = Rule::all_of(&new).unwrap().remove(0);
+        assert_eq!(RuleState::new(rule.identity.clone()).continues_after(&rule, first), first - 5 * MINUTE);
+        assert_eq!(rule.origin.lineage().first, first);
+    }
 }
 
 /// Returns a match rule that is added at `now` beside `others`, after the removals in `earlier`.

@@ -151,3 +151,18 @@ async fn every_time_has_one_sample_whatever_becomes_of_the_query_offset() {
         assert!(has_no_gap(&stored) && has_no_gap(&sent), "{offset}: {stored:?} {sent:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_edit_during_a_failover_stores_no_samples_between_the_earlier_ones() {
+    let mut world = TestCluster::prepare_shards(3, 1, "", "");
+    world.start_all().await;
+    let rules = [json!({"record": "one", "expr": "vector(1)"})];
+    world.put_group(1, &json!({"name": "g", "interval": "1s", "query_offset": "1500ms", "rules": rules})).await;
+    let before = stored_through(&world, 1, "one", now() + 2 * SECOND).await;
+    let evaluator = world.evaluator().await;
+    world.cluster.node(evaluator).kill().unwrap();
+    let other = evaluator % 3 + 1;
+    world.put_group(other, &group("g", &rules)).await;
+    let after = stored_through(&world, other, "one", now()).await;
+    assert!(after.starts_with(&before) && after.windows(2).all(|pair| pair[1] - pair[0] <= SECOND), "{after:?}");
+}

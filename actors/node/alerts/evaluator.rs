@@ -217,9 +217,8 @@ impl Tasks {
         for (name, group) in old.groups.iter().filter(|(name, group)| differs(group, table.groups.get(*name))) {
             self.groups.remove(name);
             for rule in group.rules.iter() {
-                let id = &rule.identity.id;
-                self.state_versions.remove(id);
-                metric_rules::stop(&self.term, rule, !table.rules.contains_key(id) && !table.suspended.contains(id));
+                self.state_versions.remove(&rule.identity.id);
+                metric_rules::stop(&self.term, rule, &table);
             }
         }
         self.state_versions.retain(|id, _| !old.suspended.contains(id));

@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use millpond_core::limits;
 use millpond_core::query::QueryError;
+use millpond_core::query::plan::{LogQuery, SortDirection};
 use millpond_core::rules::alerts::{self, Transition, fingerprint};
-use millpond_core::rules::records::{SamplesRead, samples_body, samples_key};
+use millpond_core::rules::records::{RecordedMetric, SamplesRead, samples_body, samples_key};
 use millpond_core::rules::rule::{Rule, RuleQuery, Sample};
 use millpond_core::rules::state::Evaluated;
 use millpond_core::time::nanos;
 use tokio::time::{Instant, sleep};
 
+use super::table::RuleTable;
 use super::term::Term;
 use super::{RetryPause, RuleFailure};
 use crate::query::ExcessSeries;
@@ -50,13 +52,17 @@ pub(super) fn start(term: &Term, rule: &Rule) {
 }
 
 /// Records that a rule which is being edited has missed nothing, so that a shorter interval does not make up for the past.
-pub(super) fn stop(term: &Term, rule: &Rule, is_removed: bool) {
-    let now = term.alerts.now();
-    if is_removed {
+pub(super) fn stop(term: &Term, rule: &Rule, table: &RuleTable) {
+    let (now, id) = (term.alerts.now(), &rule.identity.id);
+    let edited = table.rules.get(id).map(|edited| &**edited).or(table.suspended.contains(id).then_some(rule));
+    let Some(edited) = edited else {
         // Its status stays until all is delivered, but must not hold back the checkpoint.
-        term.alerts.statuses.with(&rule.identity.id, |status| status.progress = None);
-    } else if !rule.is_match_rule() && progress(term, rule).1 > now {
-        set_progress(term, rule, (now, now));
+        return term.alerts.statuses.with(id, |status| status.progress = None);
+    };
+    let (through, next) = progress(term, rule);
+    if !rule.is_match_rule() && next > now {
+        let through = edited.schedule.follow(through, now);
+        set_progress(term, rule, (through, through));
     }
 }
 
@@ -161,10 +167,15 @@ async fn catch_up(term: &Term, rule: &Arc<Rule>, (until, now): (i64, i64)) -> Re
     state.rule = rule.identity.clone();
     let stored = Some(state.evaluated_at).filter(|at| !term.alerts.is_from_wrong_clock(*at));
     let (through, next) = progress(term, rule);
-    let through = through.max(stored.unwrap_or(0));
+    let mut through = through.max(stored.unwrap_or(0));
     // Evaluations that have kept timing out are skipped in memory only.
     let last = state.continues_after(rule, through).max(through.min(next - 1));
     let mut last = if term.alerts.is_from_wrong_clock(last - rule.query_offset) { through } else { last };
+    if let Some(stored) = last_stored_sample(term, rule, (last, now)).await? {
+        // Its samples may be incomplete, so that time itself is repeated.
+        last = stored + rule.query_offset - 1;
+        through = through.max(last.min(now));
+    }
     let mut evaluated = state.unchanged(rule);
     term.alerts.statuses.with(id, |status| evaluated.alerts.iter_mut().for_each(|alert| status.refresh(alert)));
     let mut outcome = Ok(());
@@ -201,9 +212,28 @@ async fn catch_up(term: &Term, rule: &Arc<Rule>, (until, now): (i64, i64)) -> Re
             recorded => outcome = recorded.and(outcome),
         }
     }
-    term.alerts.statuses.with(id, |status| status.values = values);
+    term.alerts.statuses.with(id, |status| (status.values, status.has_resumed) = (values, true));
     set_progress(term, rule, (last, through));
     outcome
+}
+
+/// Returns the time of the last samples after the evaluation `last` that an earlier evaluator or rule has stored, unless another records them.
+/// Progress is stored less often, and after a change of the schedule, repeating the rest would store samples between those that exist.
+async fn last_stored_sample(term: &Term, rule: &Rule, (last, now): (i64, i64)) -> Result<Option<i64>, RuleFailure> {
+    let (own, oldest) = (&rule.identity, now - nanos(limits::RULE_CATCH_UP_MAX));
+    let times = last.max(oldest) - rule.query_offset + 1..=now;
+    if !rule.spec.is_recording || times.is_empty() || term.alerts.statuses.with(&own.id, |status| status.has_resumed) {
+        return Ok(None);
+    }
+    let table = term.alerts.table(&term.catalogue()).await?;
+    let recorders = table.rules_of(&own.tenant).map(|it| &it.identity).filter(|it| it.is_recording);
+    if recorders.filter(|it| it.name == own.name).any(|it| it.id != own.id) {
+        return Ok(None);
+    }
+    let metric = RecordedMetric::of(own);
+    let query = LogQuery { limit: 1, direction: SortDirection::Backward, ..metric.query(times) };
+    let found = term.read_samples(&metric, query, |records| Some(records.first()?.timestamp)).await;
+    found.or_else(|failure| if failure.is_transient() { Err(failure) } else { Ok(None) })
 }
 
 /// Returns `None` if the result is not used, because the query has waited for the end of an outage.

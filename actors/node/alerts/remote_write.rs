@@ -186,7 +186,7 @@ impl Job {
             Unsent::At(time) => (time, Ok(false)),
             Unsent::Within(times) => {
                 let (end, query) = (*times.end(), LogQuery { limit: 1, ..self.metric.query(times) });
-                let first = self.read(term, query, |records| Some(records.first()?.timestamp)).await;
+                let first = term.read_samples(&self.metric, query, |records| Some(records.first()?.timestamp)).await;
                 (first.clone().ok().flatten().unwrap_or(end), first.map(|first| first.is_some()))
             }
         };
@@ -253,19 +253,21 @@ impl Job {
             }));
             series.into_iter().map(|(labels, value)| Sample { labels, value }).collect()
         };
-        self.read(term, self.metric.query(time..=time), samples).await
+        term.read_samples(&self.metric, self.metric.query(time..=time), samples).await
     }
+}
 
-    async fn read<T: Send + 'static>(
+impl Term {
+    pub(super) async fn read_samples<T: Send + 'static>(
         &self,
-        term: &Term,
+        metric: &RecordedMetric,
         query: LogQuery,
         read: impl FnOnce(Vec<ResultRecord>) -> T + Send + 'static,
     ) -> Result<T, RuleFailure> {
-        let _slot = term.metric_slots.acquire(&self.metric.tenant).await;
-        let tenant = Some(self.metric.tenant.as_str().into());
+        let _slot = self.metric_slots.acquire(&metric.tenant).await;
+        let tenant = Some(metric.tenant.as_str().into());
         let scope = QueryScope { principal: SUPERVISOR.into(), tenant, restrictions: Vec::new(), tenant_label: false };
         let read = |result| read(if let ResultData::Records(records) = result { records } else { Vec::new() });
-        Ok(term.alerts.queries.evaluate(QueryRequest::complete(Query::Logs(query), scope), read).await?)
+        Ok(self.alerts.queries.evaluate(QueryRequest::complete(Query::Logs(query), scope), read).await?)
     }
 }

@@ -36,6 +36,9 @@ pub(super) struct RuleStatus {
     pub(super) is_failure_reported: Option<bool>,
     /// The time through which a metric rule is evaluated, and its next evaluation.
     pub(super) progress: Option<(i64, i64)>,
+    /// Set once this evaluator has found out where a metric rule goes on.
+    #[serde(skip)]
+    pub(super) has_resumed: bool,
     #[serde(skip)]
     pub(super) counts: StateCounts,
 }
