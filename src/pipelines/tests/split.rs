@@ -537,3 +537,20 @@ fn the_members_of_an_object_that_was_not_flattened_are_filtered_changed_and_reda
     let output = pipeline("{kind='logql', query='| drop user_ssn'}").run(&stream(&["paid"], &both), &BOUNDS, options);
     assert!(shown(&output.unwrap())[0].ends_with(r#"| user={"id":7,"ssn":null}"#));
 }
+
+#[test]
+fn a_copy_of_the_message_loses_the_value_of_a_secret_field_like_the_message() {
+    let queries = [
+        "| json message",
+        "| json | label_format text=message",
+        "| json | line_format `done`",
+        "| pattern `<_> <rest>`",
+    ];
+    for (query, secret) in queries.iter().flat_map(|query| ["sunshine", "737123", "737"].map(|secret| (query, secret)))
+    {
+        let stages = format!("{{kind='logql', query='{query}'}}, {{kind='redact', fields=['pin']}}");
+        let document = format!(r#"{{"message":"login with {secret} refused","pin":"{secret}"}}"#);
+        let stored = shown(&run_decoded(&stages, &document)).concat();
+        assert!(!stored.contains(secret) && stored.contains("with [REDACTED] refused"), "{query}: {stored}");
+    }
+}

@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use millpond_base::limits::REDACTION_SEARCHED_SECRETS_MAX;
 use millpond_base::record::SharedText;
+use millpond_decode::normalize::TextPairs;
 
 use super::{
     Content, NOTHING_KNOWN, RedactStage, SEARCHED_SECRET_BYTES_MIN, is_keyword, is_stated, is_unique, is_word,
@@ -37,14 +38,7 @@ impl RedactStage {
         pace: &Pace<'_>,
     ) {
         let PipelineRecord { labels, record, first_labels, earlier, copied, is_redacted, .. } = record;
-        // The detectors have changed the copies of these values in the same way.
-        // Only this stage also looks for the old values. Keeping both would double the list in every stage.
-        let mut replaced = Vec::new();
-        for (name, value) in copied.iter_mut() {
-            if let Some(new) = self.redact_value(b"", (value.as_bytes(), &Content::default()), &NOTHING_KNOWN, pace) {
-                replaced.push((name.clone(), std::mem::replace(value, new.into())));
-            }
-        }
+        let replaced = self.redact_copied(copied, pace);
         let Some((sent_labels, sent)) = first_labels.as_ref().zip(earlier.first()).filter(|_| self.follows_secrets())
         else {
             return;
@@ -52,6 +46,9 @@ impl RedactStage {
         let searched_line = replaced_line.unwrap_or_else(|| record.line.clone());
         let is_secret = |name: &SharedText| self.redacts(name.as_str()) || paired.contains(name);
         let fields = earlier.iter().flat_map(|earlier| &earlier.metadata).filter(|(name, _)| is_secret(name));
+        let mentioned = BTreeSet::from_iter(fields.clone().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
+        let mentioned = mentioned.into_iter().filter(|(_, value)| self.is_unnamed_in(sent.line.as_bytes(), value));
+        let mentioned = Vec::from_iter(mentioned.take(REDACTION_SEARCHED_SECRETS_MAX));
         let (of_fields, short): (Vec<_>, Vec<_>) = fields.partition(|(_, value)| is_distinct(value.as_bytes()));
         let mut of_fields: BTreeSet<&[u8]> = of_fields.into_iter().map(|(_, value)| value.as_bytes()).collect();
         let short = short.into_iter().map(|(_, value)| value.as_bytes());
@@ -93,6 +90,9 @@ impl RedactStage {
         let redacted = |name: &str, value: &str| {
             let mut spans = find(&copied, value.as_bytes());
             spans.extend(secrets.contains(value.as_bytes()).then_some(0..value.len()));
+            // It may be a copy of the message, or of a part of it.
+            let words = mentioned.iter().filter(|(_, secret)| is_distinct(secret) || value.contains(' '));
+            spans.extend(words.flat_map(|field| self.mentions(*field, value.as_bytes())));
             (!spans.is_empty() && !self.is_exempt(name.as_bytes())).then(|| self.replace(value, spans))
         };
         for (name, value) in record.metadata.iter_mut().filter(|field| !sent.metadata.contains(field)) {
@@ -113,6 +113,18 @@ impl RedactStage {
         if let Some(new) = with_values(labels, labels.iter().map(of_label).collect()) {
             (*labels, *is_redacted) = (new, true);
         }
+    }
+
+    /// Changes the values that were copied as the detectors have changed their copies, and returns the old ones. Only this stage looks for
+    /// those, because keeping both would double the list in every stage.
+    fn redact_copied(&self, copied: &mut TextPairs, pace: &Pace<'_>) -> TextPairs {
+        let mut replaced = Vec::new();
+        for (name, value) in copied {
+            if let Some(new) = self.redact_value(b"", (value.as_bytes(), &Content::default()), &NOTHING_KNOWN, pace) {
+                replaced.push((name.clone(), std::mem::replace(value, new.into())));
+            }
+        }
+        replaced
     }
 
     /// Returns true if a line has a value without its key, so that the detectors cannot find it there.

@@ -395,11 +395,7 @@ impl RedactStage {
             // If the line names the value, a plain word or number elsewhere in it is probably another one.
             let may_recur = || !known.contains(value) || keys.ends(name) && is_mixed(value);
             if is_secret && !value.is_empty() && !is_keyword(value) && may_recur() {
-                // A small number under a name such as `prompt_tokens` recurs in sentences by chance.
-                let is_count = value.len() < SEARCHED_SECRET_BYTES_MIN
-                    && value.iter().all(u8::is_ascii_digit)
-                    && (name.ends_with(b"s") || !keys.ends(name));
-                spans.extend(repetitions(line, value).filter(|span| !is_count || !line[..span.start].ends_with(b" ")));
+                spans.extend(self.mentions((name, value), line));
             }
             if is_secret && value.contains(&b'"') {
                 let cell = value.split(|byte| *byte == b'"').collect::<Vec<_>>().join(DOUBLED_QUOTE);
@@ -411,6 +407,18 @@ impl RedactStage {
             }
         }
         unique
+    }
+
+    /// Finds the value of a secret field in a sentence. A small number under a name such as `prompt_tokens` recurs there by chance.
+    fn mentions<'t>(
+        &self,
+        (name, value): (&[u8], &'t [u8]),
+        text: &'t [u8],
+    ) -> impl Iterator<Item = Range<usize>> + use<'t> {
+        let is_count = value.len() < SEARCHED_SECRET_BYTES_MIN
+            && value.iter().all(u8::is_ascii_digit)
+            && (name.ends_with(b"s") || self.keys.as_ref().is_none_or(|keys| !keys.ends(name)));
+        repetitions(text, value).filter(move |span| !is_count || !text[..span.start].ends_with(b" "))
     }
 
     /// Returns what is worth searching elsewhere of a secret value: itself, and what follows a scheme such as `Bearer`. `name` ends with
