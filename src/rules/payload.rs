@@ -28,8 +28,6 @@ const MATCH_LABEL: &str = "millpond_match";
 const SLACK_FULL_BYTES: usize = 10_000;
 /// The size of an alert's annotations, and that of its text in a chat, in the shortest form.
 const SHORTEST_BYTES: usize = 400;
-/// The number of alerts that a webhook gets in the shortest form.
-const SHORTEST_ALERTS: usize = 10;
 const LINES: &str = "lines";
 const OMITTED: &str = "annotations_omitted";
 const LINK: &str = "link";
@@ -52,7 +50,7 @@ pub enum Form {
     Full,
     /// Without sample lines.
     Short,
-    /// Also with little of the annotations, and with few alerts unless it is for Alertmanager.
+    /// Also with little of the annotations, and with one alert unless it is for Alertmanager. So a larger incident is not refused.
     Shortest,
 }
 
@@ -303,7 +301,7 @@ impl Payload<'_> {
                 "fingerprint": format!("{:016x}", fingerprint(&alert.labels)),
             })
         };
-        let listed = if self.form == Form::Shortest { alerts.len().min(SHORTEST_ALERTS) } else { alerts.len() };
+        let listed = if self.form == Form::Shortest { alerts.len().min(1) } else { alerts.len() };
         json!({
             "version": "4",
             "status": status(alerts.iter().any(|alert| alert.resolved_at().is_none())),

@@ -541,6 +541,18 @@ fn the_alerts_of_a_notification_share_a_size_and_keep_their_short_annotations() 
 }
 
 #[test]
+fn the_shortest_notification_of_many_alerts_is_hardly_longer_than_that_of_one() {
+    let (rule, external) = (rule("expr: vector(1)"), &External::default());
+    let (identity, key, form) = (&rule.identity, "key", Form::Shortest);
+    let body = |alerts| {
+        let payload = Payload { identity, key, rule: Some(&rule), external, receiver: "ops", alerts, now: 0, form };
+        let alert = payload.expand(&Alert::default(), AlertStatus::New, &SampleLines::Found(Vec::new()));
+        String::from_utf8(payload.body(ReceiverKind::Webhook, &vec![alert; alerts], &[])).unwrap()
+    };
+    assert_eq!(body(600), body(1).replace(r#""truncatedAlerts":0"#, r#""truncatedAlerts":599"#));
+}
+
+#[test]
 fn the_lines_of_recorded_samples_are_not_narrowed_to_the_authors_selector() {
     let mut rule = rule("expr: 'count_over_time({service_name=`millpond-metrics`}[1m])'");
     rule.identity.selector = millpond_query::parser::parse_selector("{team=`a`}").unwrap();
