@@ -272,6 +272,26 @@ async fn after_an_outage_a_rule_does_not_overtake_the_one_that_records_its_sampl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rule_that_gets_a_shorter_offset_before_the_one_that_records_its_samples_does_not_overtake_it() {
+    let receivers = Receivers::start().await;
+    let world = single_node(&receivers.table("hook", "webhook")).await;
+    push(&world, [("db".to_owned(), now() - 60 * SECOND)].into_iter()).await;
+    let recorder = json!({"record": "m", "expr": "sum(count_over_time({env=`prod`}[2s]))"});
+    let reader =
+        json!({"alert": "Spike", "expr": "sum(count_over_time({service_name=`millpond-metrics`, metric=`m`}[3s]))"});
+    let witness = json!({"alert": "Witness", "expr": recorder["expr"]});
+    let put = async |name, offset, rules: &[&Value]| {
+        world.put_group(1, &json!({"name": name, "interval": "1s", "query_offset": offset, "rules": rules})).await;
+    };
+    put("record", "2m", &[&recorder]).await;
+    put("alert", "2m", &[&reader, &witness]).await;
+    put("alert", "0s", &[&reader, &witness]).await;
+    receivers.wait_for_text("hook", "Witness").await;
+    put("record", "0s", &[&recorder]).await;
+    receivers.wait_for_text("hook", "Spike").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rule_that_moves_keeps_its_alert_its_incident_and_its_silence() {
     let receivers = Receivers::start().await;
     let world = single_node(&receivers.table("hook", "webhook")).await;

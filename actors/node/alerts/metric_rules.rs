@@ -86,16 +86,25 @@ async fn store_progress(term: &Term, rules: &[Arc<Rule>]) {
 
 /// Returns the time through which a rule of `group` may be evaluated. It must not overtake the rules that record its samples, as it would
 /// while they catch up, unless they keep failing. The one that is furthest behind can always go on, so a cycle does not stop them.
-async fn recorded_through(term: &Term, group: &[Arc<Rule>], rule: &Arc<Rule>, now: i64) -> Option<i64> {
+///
+/// A rule that has just got a shorter `query_offset` keeps pace with the longer ones of those rules, whose edit may follow its own.
+async fn recorded_through(
+    term: &Term,
+    group: &[Arc<Rule>],
+    rule: &Arc<Rule>,
+    (now, is_new): (i64, bool),
+) -> Option<i64> {
     let read = SamplesRead::of(rule)?;
     let (table, own) = (term.alerts.table(&term.catalogue()).await.ok()?, &rule.identity);
     let is_awaited = |it: &&Arc<Rule>| {
         (it.spec.is_recording && it.identity.id != own.id) && read.includes(&it.spec.name) && !term.keeps_failing(it)
     };
     let earlier = || group.iter().take_while(|it| it.identity.id != own.id);
+    let (reached, next) = progress(term, rule);
     let through = |it: &Arc<Rule>| {
         let (pending, _) = it.schedule.next(progress(term, it).1 - 1, now);
-        pending - i64::from(earlier().any(|other| other.identity.id == it.identity.id))
+        let lead = if is_new && next <= reached { (it.query_offset - rule.query_offset).max(0) } else { 0 };
+        pending - lead - i64::from(earlier().any(|other| other.identity.id == it.identity.id))
     };
     table.rules_of(&own.tenant).filter(is_awaited).map(through).min()
 }
@@ -105,7 +114,7 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool)
         store_progress(&term, &rules).await;
     }
     let (mut pause, mut timeouts) = (RetryPause::default(), vec![0; rules.len()]);
-    let schedule = rules[0].schedule;
+    let (schedule, started) = (rules[0].schedule, Instant::now());
     loop {
         let (now, mut is_behind, mut awaits_others, mut has_advanced) = (term.alerts.now(), false, false, false);
         for (rule, timeouts) in rules.iter().zip(&mut timeouts) {
@@ -122,7 +131,8 @@ pub(super) async fn run(term: Arc<Term>, rules: Vec<Arc<Rule>>, is_edited: bool)
                 awaits_others = true;
                 continue;
             }
-            let until = recorded_through(&term, &rules, rule, now).await.unwrap_or(now).min(now);
+            let is_new = is_edited && started.elapsed() < limits::RULE_MOVE_WITHIN;
+            let until = recorded_through(&term, &rules, rule, (now, is_new)).await.unwrap_or(now).min(now);
             awaits_others |= until < now;
             if next > until {
                 continue;
