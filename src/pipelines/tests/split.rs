@@ -549,8 +549,10 @@ fn a_copy_of_the_message_loses_the_value_of_a_secret_field_like_the_message() {
     for (query, secret) in queries.iter().flat_map(|query| ["sunshine", "737123", "737"].map(|secret| (query, secret)))
     {
         let stages = format!("{{kind='logql', query='{query}'}}, {{kind='redact', fields=['pin']}}");
-        let document = format!(r#"{{"message":"login with {secret} refused","pin":"{secret}"}}"#);
-        let stored = shown(&run_decoded(&stages, &document)).concat();
-        assert!(!stored.contains(secret) && stored.contains("with [REDACTED] refused"), "{query}: {stored}");
+        for value in [format!(r#""{secret}""#), format!(r#"["{secret}"]"#)] {
+            let document = format!(r#"{{"message":"login with {secret} refused","pin":{value}}}"#);
+            let stored = shown(&run_decoded(&stages, &document)).concat();
+            assert!(!stored.contains(secret) && stored.contains("with [REDACTED] refused"), "{query}: {stored}");
+        }
     }
 }

@@ -11,8 +11,8 @@ use millpond_base::record::SharedText;
 use millpond_decode::normalize::TextPairs;
 
 use super::{
-    Content, NOTHING_KNOWN, RedactStage, SEARCHED_SECRET_BYTES_MIN, is_keyword, is_stated, is_unique, is_word,
-    occurrences, repetitions, with_values,
+    Content, NOTHING_KNOWN, RedactStage, SEARCHED_SECRET_BYTES_MIN, elements_of, is_keyword, is_stated, is_unique,
+    is_word, occurrences, repetitions, with_values,
 };
 use crate::Pace;
 use crate::record::PipelineRecord;
@@ -46,7 +46,8 @@ impl RedactStage {
         let searched_line = replaced_line.unwrap_or_else(|| record.line.clone());
         let is_secret = |name: &SharedText| self.redacts(name.as_str()) || paired.contains(name);
         let fields = earlier.iter().flat_map(|earlier| &earlier.metadata).filter(|(name, _)| is_secret(name));
-        let mentioned = BTreeSet::from_iter(fields.clone().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
+        let mentioned = fields.clone().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+        let mentioned = BTreeSet::from_iter(mentioned.clone().chain(mentioned.flat_map(elements_of)));
         let mentioned = mentioned.into_iter().filter(|(_, value)| self.is_unnamed_in(sent.line.as_bytes(), value));
         let mentioned = Vec::from_iter(mentioned.take(REDACTION_SEARCHED_SECRETS_MAX));
         let (of_fields, short): (Vec<_>, Vec<_>) = fields.partition(|(_, value)| is_distinct(value.as_bytes()));

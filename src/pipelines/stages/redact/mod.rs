@@ -230,6 +230,12 @@ fn places(line: &[u8], UnstoredSecret { value, is_captured }: &UnstoredSecret, m
     found.filter(|found| found.len() == 1 || is_everywhere).into_iter().flatten().chain(source).collect()
 }
 
+/// Returns the strings of a field that is a list of them, such as a header, each under the field's name.
+fn elements_of<'t>((name, value): (&'t [u8], &'t [u8])) -> impl Iterator<Item = (&'t [u8], &'t [u8])> {
+    let elements = value.starts_with(b"[").then(|| serde_json::from_slice::<Vec<&str>>(value).ok()).flatten();
+    elements.into_iter().flatten().take(REDACTION_SEARCHED_SECRETS_MAX).map(move |element| (name, element.as_bytes()))
+}
+
 /// Returns true for a value that cannot recur by chance, unlike a word or a number, such as the value of `token_type` or `token_count`.
 fn is_unique(value: &[u8]) -> bool {
     value.len() >= LONG_SECRET_BYTES_MIN && is_mixed(value)
@@ -385,7 +391,11 @@ impl RedactStage {
         }
         let fields = record.record.metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         let labels = record.labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
-        for (name, value) in fields.chain(labels) {
+        let elements = fields
+            .clone()
+            .filter(|(name, value)| value.starts_with(b"[") && keys.is_in_name(name))
+            .flat_map(elements_of);
+        for (name, value) in fields.chain(labels).chain(elements) {
             let is_secret = keys.is_in_name(name) || paired.iter().any(|field| field.as_bytes() == name);
             let own = is_secret.then(|| self.credentials(name, value)).into_iter().flatten();
             let mut parts = self.credentials_in(value).chain(own).peekable();
