@@ -50,7 +50,7 @@ pub enum AlertStatus {
 pub struct Message {
     /// The last notification that the message delivers, or `None` if it only repeats firing alerts.
     pub sequence: Option<u64>,
-    /// The changed alerts come first. Empty if there is nothing left to say.
+    /// New alerts come first and then resolved ones, because a short form shows only the start. Empty if there is nothing left to say.
     pub alerts: Vec<(Alert, AlertStatus)>,
     pub is_silenced: bool,
 }
@@ -92,6 +92,7 @@ impl Message {
         let firing = state.firing().chain(resolved_since).filter(is_unchanged);
         let mut unchanged: Vec<_> = firing.map(|alert| (alert.clone(), AlertStatus::Unchanged)).collect();
         unchanged.sort_by(|(one, _), (other, _)| one.labels.cmp(&other.labels));
+        alerts.sort_by_key(|(_, status)| matches!(status, AlertStatus::Resolved { .. }));
         alerts.extend(unchanged);
         // Alertmanager would take an alert that is no longer repeated for resolved.
         let silence = state.rule.silence.filter(|it| kind != ReceiverKind::Alertmanager && it.covers(through));

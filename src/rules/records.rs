@@ -1,5 +1,6 @@
 //! The records that rules store in their tenant: the history of alerts, and the samples of recording rules. Bodies are in Loki's push format.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -60,6 +61,31 @@ impl<'a> SamplesRead<'a> {
     pub fn includes(&self, metric: &str) -> bool {
         self.0.iter().any(|read| read.is_none_or(|read| read == metric))
     }
+}
+
+/// Warns of each rule that asks for a metric by name, and is evaluated before its samples exist. Only a rule that `is_concerned`, as
+/// the reader or the recorder, gives a warning.
+pub fn early_readers<'a>(
+    rules: impl Iterator<Item = &'a Rule> + Clone,
+    is_concerned: impl Fn(&Rule) -> bool,
+) -> BTreeSet<String> {
+    let mut recorders = Vec::from_iter(rules.clone().filter(|rule| rule.spec.is_recording && rule.query_offset > 0));
+    recorders.sort_by_key(|rule| rule.query_offset);
+    let latest = BTreeMap::from_iter(recorders.into_iter().map(|it| ((&*it.identity.tenant, &*it.spec.name), it)));
+    let mut warnings = BTreeSet::new();
+    for reader in rules.take_while(|_| !latest.is_empty()) {
+        for metric in SamplesRead::of(reader).into_iter().flat_map(|read| read.0).flatten() {
+            let recorder =
+                latest.get(&(&*reader.identity.tenant, metric)).filter(|it| it.query_offset > reader.query_offset);
+            warnings.extend(recorder.filter(|it| is_concerned(it) || is_concerned(reader)).map(|recorder| {
+                format!(
+                    "{} misses the newest samples of {metric}; give the group {} at least the `query_offset` of the group {}",
+                    reader.spec.name, reader.identity.group, recorder.identity.group
+                )
+            }));
+        }
+    }
+    warnings
 }
 
 /// Returns the labels of a rule's derived records.

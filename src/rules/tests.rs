@@ -553,6 +553,27 @@ fn the_shortest_notification_of_many_alerts_is_hardly_longer_than_that_of_one() 
 }
 
 #[test]
+fn a_new_alert_comes_before_one_that_resolves_at_the_same_time() {
+    let rule = rule(&format!("expr: '{COUNT}'"));
+    let mut state = RuleState::new(rule.identity.clone());
+    evaluate(&mut state, &rule, 1, &["a"]);
+    state.acknowledge(&Destination::Receiver("ops".into()), 1);
+    evaluate(&mut state, &rule, 2, &["z"]);
+    assert_eq!(statuses(&state, ReceiverKind::Webhook)[0], ("z".to_owned(), AlertStatus::New));
+}
+
+#[test]
+fn a_rule_with_a_shorter_offset_than_the_one_that_records_its_samples_gets_a_warning() {
+    let compile = |yaml: &str| Rule::all_of(&StoredGroup::new(owned(yaml), None, 0, vec![None])).unwrap().remove(0);
+    let recorder = compile("{name: slow, query_offset: 1m, rules: [{record: m, expr: vector(1)}]}");
+    for (offset, metric, count) in [("0s", "m", 1), ("1m", "m", 0), ("0s", "other", 0)] {
+        let rules = format!("[{{alert: A, expr: 'count_over_time({{metric=`{metric}`}}[1m])'}}]");
+        let reader = compile(&format!("{{name: g, query_offset: {offset}, rules: {rules}}}"));
+        assert_eq!(crate::records::early_readers([&reader, &recorder].into_iter(), |_| true).len(), count);
+    }
+}
+
+#[test]
 fn the_lines_of_recorded_samples_are_not_narrowed_to_the_authors_selector() {
     let mut rule = rule("expr: 'count_over_time({service_name=`millpond-metrics`}[1m])'");
     rule.identity.selector = millpond_query::parser::parse_selector("{team=`a`}").unwrap();

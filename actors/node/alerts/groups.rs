@@ -10,7 +10,9 @@ use millpond_core::config::AlertSettings;
 use millpond_core::id::ClusterVersion;
 use millpond_core::limits;
 use millpond_core::matcher::Matcher;
+use millpond_core::rules::records::early_readers;
 use millpond_core::rules::rule::{Rule, RuleQuery};
+use millpond_core::rules::spec::RuleSpec;
 use millpond_core::rules::stored::{self, OwnedGroup, StoredGroup};
 
 use super::lineage::Removal;
@@ -182,7 +184,20 @@ impl AlertsHandle {
             warnings.extend(self.current_rules().await?.1.groups.get(&key).and_then(|stored| stored.warning()));
         }
         warnings.append(&mut lock_unpoisoned(&kept));
+        warnings.extend(self.early_readers_beside(&group, caller).await.into_iter().flatten());
         Ok(warnings)
+    }
+
+    /// Returns the warnings of [`early_readers`] about a group that is stored, so a failure only leaves them out.
+    async fn early_readers_beside(&self, group: &OwnedGroup, caller: &[Matcher]) -> Option<BTreeSet<String>> {
+        let reads_or_records = |rule: &RuleSpec| rule.is_recording || rule.query.contains("metric");
+        group.spec.rules.iter().find(|rule| reads_or_records(rule))?;
+        let table = self.current_rules().await.ok()?.1;
+        let rules = Vec::from_iter(table.rules_of(&group.tenant).map(Arc::as_ref));
+        let visible = rules.iter().copied().filter(|it| StreamScope(caller).includes(&it.identity.selector));
+        Some(early_readers(visible, |it| {
+            (&it.identity.namespace, &it.identity.group) == (&group.namespace, &group.spec.name)
+        }))
     }
 
     /// Returns the group to store, and the rules that it removes.

@@ -18,7 +18,7 @@ use millpond_core::query::plan::{LogQuery, Query, SortDirection};
 use millpond_core::rules::alerts::{Alert, value_text};
 use millpond_core::rules::lineage::ancestor_key;
 use millpond_core::rules::payload::NO_TIME;
-use millpond_core::rules::records::HistoryEntry;
+use millpond_core::rules::records::{HistoryEntry, early_readers};
 use millpond_core::rules::rule::{External, Rule};
 use millpond_core::rules::state::{Destination, RuleState};
 use millpond_core::time::{nanos, to_rfc3339};
@@ -106,7 +106,8 @@ impl AlertsHandle {
         let (statuses, of_groups) = (statuses.unwrap_or_default(), groups.iter().filter_map(|group| group.warning()));
         let settings = self.context.config().cluster.alerts.clone();
         let missing = missing_receivers(groups.iter().flat_map(|group| group.rules.iter()), &settings);
-        let warnings = warning.into_iter().chain(of_groups).chain(missing);
+        let early = early_readers(groups.iter().flat_map(|group| group.rules.iter().map(Arc::as_ref)), |_| true);
+        let warnings = warning.into_iter().chain(of_groups).chain(missing).chain(early);
         Ok(Reporter {
             warnings: warnings.chain(evaluator_warnings(&table, &groups, &statuses)).collect(),
             groups,
