@@ -42,9 +42,10 @@ pub fn hidden_from_rule(rule: &Rule) -> Vec<HiddenRecordsFilter> {
     StreamScope(&rule.identity.selector).hidden().into_iter().chain(own).collect()
 }
 
-/// The recorded metrics that a rule asks for, so that it must wait for the rules that record them. `None` stands for any.
+/// The recorded metrics that a rule asks for, so that it must wait for the rules that record them. `None` stands for any. Each has the
+/// `offset` of its range.
 #[derive(Debug)]
-pub struct SamplesRead<'a>(Vec<Option<&'a str>>);
+pub struct SamplesRead<'a>(Vec<(Option<&'a str>, i64)>);
 
 impl<'a> SamplesRead<'a> {
     pub fn of(rule: &'a Rule) -> Option<Self> {
@@ -53,36 +54,39 @@ impl<'a> SamplesRead<'a> {
             let matchers = &range.logs.matchers;
             let named = matchers.iter().find(|it| it.name == METRIC_LABEL && it.op == LabelMatchOp::Equal);
             let is_read = matchers.iter().any(|it| it.name == METRIC_LABEL || it.value.contains(SAMPLES_SERVICE));
-            is_read.then(|| named.map(|it| it.value.as_str()))
+            is_read.then(|| (named.map(|it| it.value.as_str()), range.offset))
         });
         Some(Self(metrics.collect())).filter(|read| !read.0.is_empty())
     }
 
     pub fn includes(&self, metric: &str) -> bool {
-        self.0.iter().any(|read| read.is_none_or(|read| read == metric))
+        self.0.iter().any(|(read, _)| read.is_none_or(|read| read == metric))
     }
 }
 
-/// Warns of each rule that asks for a metric by name, and is evaluated before its samples exist. Only a rule that `is_concerned`, as
-/// the reader or the recorder, gives a warning.
+/// Warns of each rule that is evaluated before the samples exist that it may read. Only a rule that `is_concerned`, as the reader or the
+/// recorder, gives a warning.
 pub fn early_readers<'a>(
     rules: impl Iterator<Item = &'a Rule> + Clone,
     is_concerned: impl Fn(&Rule) -> bool,
 ) -> BTreeSet<String> {
     let mut recorders = Vec::from_iter(rules.clone().filter(|rule| rule.spec.is_recording && rule.query_offset > 0));
     recorders.sort_by_key(|rule| rule.query_offset);
-    let latest = BTreeMap::from_iter(recorders.into_iter().map(|it| ((&*it.identity.tenant, &*it.spec.name), it)));
+    let entries = |it: &'a Rule| [None, Some(&*it.spec.name)].map(|metric| ((&*it.identity.tenant, metric), it));
+    let latest = BTreeMap::from_iter(recorders.into_iter().flat_map(entries));
     let mut warnings = BTreeSet::new();
     for reader in rules.take_while(|_| !latest.is_empty()) {
-        for metric in SamplesRead::of(reader).into_iter().flat_map(|read| read.0).flatten() {
-            let recorder =
-                latest.get(&(&*reader.identity.tenant, metric)).filter(|it| it.query_offset > reader.query_offset);
-            warnings.extend(recorder.filter(|it| is_concerned(it) || is_concerned(reader)).map(|recorder| {
-                format!(
-                    "{} misses the newest samples of {metric}; give the group {} at least the `query_offset` of the group {}",
-                    reader.spec.name, reader.identity.group, recorder.identity.group
-                )
-            }));
+        for (metric, offset) in SamplesRead::of(reader).into_iter().flat_map(|read| read.0) {
+            let Some(recorder) = latest.get(&(&*reader.identity.tenant, metric)) else { continue };
+            let is_early = reader.query_offset.saturating_add(offset) < recorder.query_offset;
+            if is_early && (is_concerned(recorder) || is_concerned(reader)) {
+                let (RuleIdentity { name, group, .. }, other) = (&reader.identity, &recorder.identity);
+                let misses = if metric.is_some() { "misses" } else { "may miss" };
+                warnings.insert(format!(
+                    "{name} {misses} the newest samples of {}; give the group {group} at least the `query_offset` of the group {}",
+                    other.name, other.group
+                ));
+            }
         }
     }
     warnings

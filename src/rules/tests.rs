@@ -566,8 +566,15 @@ fn a_new_alert_comes_before_one_that_resolves_at_the_same_time() {
 fn a_rule_with_a_shorter_offset_than_the_one_that_records_its_samples_gets_a_warning() {
     let compile = |yaml: &str| Rule::all_of(&StoredGroup::new(owned(yaml), None, 0, vec![None])).unwrap().remove(0);
     let recorder = compile("{name: slow, query_offset: 1m, rules: [{record: m, expr: vector(1)}]}");
-    for (offset, metric, count) in [("0s", "m", 1), ("1m", "m", 0), ("0s", "other", 0)] {
-        let rules = format!("[{{alert: A, expr: 'count_over_time({{metric=`{metric}`}}[1m])'}}]");
+    for (offset, range, count) in [
+        ("0s", "{metric=`m`}[1m]", 1),
+        ("0s", "{metric=~`m|n`}[1m]", 1),
+        ("0s", "{service_name=`millpond-metrics`}[1m]", 1),
+        ("1m", "{metric=`m`}[1m]", 0),
+        ("0s", "{metric=`m`}[1m] offset 1m", 0),
+        ("0s", "{metric=`other`}[1m]", 0),
+    ] {
+        let rules = format!("[{{alert: A, expr: 'count_over_time({range})'}}]");
         let reader = compile(&format!("{{name: g, query_offset: {offset}, rules: {rules}}}"));
         assert_eq!(crate::records::early_readers([&reader, &recorder].into_iter(), |_| true).len(), count);
     }

@@ -15,6 +15,11 @@ const FILE: &str = r#"groups:
         search: panic
 "#;
 
+const SAMPLES_FILE: &str = "groups:
+  - {name: slow, query_offset: 1m, rules: [{record: m, expr: vector(1)}]}
+  - {name: fast, rules: [{alert: Early, expr: 'count_over_time({metric=`m`}[1m])'}]}
+";
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rule_file_is_checked_tested_applied_listed_and_deleted() {
     let world = single_node("").await;
@@ -49,6 +54,13 @@ async fn a_rule_file_is_checked_tested_applied_listed_and_deleted() {
     expect(&["list"], &["db/errors", "renamed"]).await;
     expect(&["apply", &path, "--prune"], &["deleted", "db/errors"]).await;
     assert!(!rules(&["list"]).await.contains("db/errors"));
+
+    fs::write(&path, SAMPLES_FILE).unwrap();
+    expect(&["apply", &path, "--namespace", "samples"], &["created"]).await;
+    let report = world.get(1, RULES_PATH).await.text();
+    assert!(report.contains("Early misses the newest samples of m"), "{report}");
+    // A recording rule notifies if it keeps failing.
+    rules(&["silence", "samples", "slow", "m", "--for", "1h"]).await;
 
     expect(&["delete", "api", "renamed"], &["deleted group"]).await;
     let error = world.run_failing(&["rules", "delete", "api", "--node", &node]).await;

@@ -42,9 +42,9 @@ pub(super) async fn silence(alerts: AlertsHandle, request: Request) -> Result<Re
     let find = |cluster: &ClusterState| {
         let stored = cluster.catalogue().get::<StoredGroup>(&key).map_err(unavailable)?;
         let is_visible = |it: &StoredGroup| StreamScope(&principal.grant.matchers).includes(&it.group.selector);
-        let has_rule = |it: &StoredGroup| it.group.spec.rules.iter().any(|it| it.name == rule && !it.is_recording);
+        let has_rule = |it: &StoredGroup| it.group.spec.rules.iter().any(|it| it.name == rule);
         stored.filter(|stored| is_visible(&stored.value) && has_rule(&stored.value)).ok_or_else(|| {
-            let why = "the tenant has no such alerting rule; see `millpond rules list`";
+            let why = "the tenant has no such rule; see `millpond rules list`";
             RequestError::new(StatusCode::NOT_FOUND, why).with_code(ErrorCode::NoRuleGroup)
         })
     };
