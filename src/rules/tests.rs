@@ -213,7 +213,7 @@ fn the_replacement_of_a_receiver_gets_the_alerts_that_have_ended_beside_those_th
     state.former.insert("new".into(), 0);
     assert!(state.pass_on(&ops, &["new"]) && !state.pass_on(&ops, &["new"]));
     let sent = Message::next(&state, &Destination::Receiver("new".into()), ReceiverKind::Webhook).unwrap().alerts;
-    let ended = [AlertStatus::Resolved { at: 2 * MINUTE }, AlertStatus::Missed { resolved_at: 3 * MINUTE }];
+    let ended = [AlertStatus::Missed { resolved_at: 3 * MINUTE }, AlertStatus::Resolved { at: 2 * MINUTE }];
     assert_eq!(Vec::from_iter(sent.iter().map(|(_, status)| *status)), [ended[0], ended[1], AlertStatus::Unchanged]);
 }
 
